@@ -1,6 +1,9 @@
 //! Users with their passwords and rights. Parses the rules of ACL SETUSER, of `user` lines and of
 //! the ACL file, and decides whether a user may run a request. `dispatch::rights` calls this module
 //! for requests, and provides the commands and their categories ([`Commands`]).
+//!
+//! Rules become one bit per command, patterns, and a set of databases. A command declares the
+//! databases that it uses (`Reach`).
 
 mod absent;
 mod command_rights;

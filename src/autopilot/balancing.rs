@@ -1,8 +1,8 @@
 //! Decides when the planner has the slots measured, and when a balance begins and ends.
 //!
 //! Slots move for a balance only while the balance switch is on (`switches.rs`), so that the next
-//! planner continues the work. `cluster-auto-balance` only looks at the slots, and turns the switch
-//! on if they are uneven.
+//! planner continues the work. `cluster-auto-balance` only takes a *look*: a plan whose moves are
+//! dropped. If the slots are uneven, the planner turns the switch on.
 
 use super::view::Reports;
 use crate::planner::{Plan, Urge};

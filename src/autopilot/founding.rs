@@ -44,7 +44,7 @@ impl Acceptor {
 /// The nodes that may found a cluster together, in the order of their IDs. This node is among them.
 pub(super) struct Quorum<'a>(Vec<(&'a Answer, &'a Candidate)>);
 
-/// The result is equal on two nodes if their seeds name the same nodes.
+/// A hash that is equal on two nodes if their seeds name the same nodes.
 pub(super) fn hash(answers: &Answers<'_>) -> u64 {
     let mut hasher = siphasher::sip::SipHasher::new();
     answers.keys().for_each(|id| hasher.write(id.as_bytes()));
@@ -139,7 +139,8 @@ impl Founding {
         std::mem::take(&mut self.acceptor) != Acceptor::default()
     }
 
-    /// Adopts the promise and the charter of another acceptor, as far as the own promise allows.
+    /// Adopts the promise and the charter of another acceptor, as far as this node's promise
+    /// allows.
     pub(super) fn accept(&mut self, other: &Acceptor, now_ms: u64) {
         if other.accepted_in() > other.promised {
             // No correct acceptor has this state.

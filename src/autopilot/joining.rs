@@ -224,7 +224,8 @@ impl Joining {
 
     pub(super) fn send_greetings(&mut self, cluster: &mut Cluster, env: Env) {
         self.is_due = false;
-        // Paxos needs an acceptor that keeps its word after a crash. The sync wakes this node.
+        // Paxos needs promises that survive a crash, so the greeting waits for the sync of
+        // nodes.conf. `Notice::StateSynced` then causes another call.
         if !cluster.is_new() || cluster.store.is_autopilot_state_synced() {
             self.seeds.greet(self.greeting(cluster, env), cluster, env.boot_ms);
         }

@@ -99,6 +99,7 @@ pub enum Action {
     CancelMoves,
 }
 
+/// The autopilot of one node.
 pub struct Autopilot {
     settings: Settings,
     switches: Switches,

@@ -149,8 +149,8 @@ pub(super) fn forget_node_without_address(cluster: &mut Cluster, now_ms: u64) {
     }
 }
 
-/// A takeover skips the election. So it needs a primary that has lost its volume, and a shard that
-/// has promised nothing about its writes.
+/// Whether this replica obeys an order to fail over. A forced order skips the election. So such an
+/// order needs a primary that has lost its volume, and a shard without members.
 fn may_take_over(is_forced: bool, cluster: &Cluster) -> bool {
     let primary = cluster.nodes().my_primary();
     let may_force = |primary: &Node| primary.replaced_by.is_some() && !cluster.role.has_members();
@@ -163,7 +163,8 @@ fn forget_replica(id: NodeId, outbox: &mut Outbox, cluster: &mut Cluster, env: E
     let Some(replica) = cluster.nodes().find(&id) else { return };
     let node = &cluster.nodes()[replica];
     let is_own = node.shard == cluster.me().shard || node.replica_of == Some(cluster.myself());
-    // The replica may have died before this primary has heard of its role. It is no member then.
+    // A replica that has failed before this primary heard of its role seems to be in a shard of its
+    // own. Such a replica is no member.
     let in_its_shard = cluster.nodes().iter().filter(|(_, it)| it.shard == node.shard).count();
     let is_alone = node.replica_of.is_none() && in_its_shard == 1;
     let is_gone = node.is(NodeFlags::FAILING) && !cluster.routing.owns_slots(replica);

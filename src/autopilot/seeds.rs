@@ -270,7 +270,8 @@ impl Seeds {
             probe.answer = Some(Answer { node: id, address, cluster, greeting });
         } else if !self.owed.contains(&link) {
             self.owed.push(link);
-            // The link is a probe of the sender. The own probe would bring the same news later.
+            // The sender has opened this link. This node's probe would bring the same greeting
+            // later.
             let answers = self.probes.values_mut().filter_map(|probe| probe.answer.as_mut());
             for answer in answers.filter(|answer| Some(answer.node) == node) {
                 (answer.cluster, answer.greeting) = (cluster, greeting.clone());
@@ -307,13 +308,13 @@ impl Seeds {
             if probe.heard_ms + HURRY_MS <= env.boot_ms || probe.is_in_touch(cluster) {
                 continue;
             }
-            let is_stranger = answer.greeting.stage == (Stage::OtherName {})
+            let is_of_other_cluster = answer.greeting.stage == (Stage::OtherName {})
                 || answer.greeting.is_member() && answer.cluster != cluster.peers.cluster_id();
             if answer.belongs_to(cluster) {
                 if !cluster.peers.is_forbidden(&answer.node, env.now_ms) {
                     self.meet(&answer.address, cluster, env.now_ms);
                 }
-            } else if is_stranger && cluster.out.is_warning_due(env.now_ms) {
+            } else if is_of_other_cluster && cluster.out.is_warning_due(env.now_ms) {
                 let Address { ip, bus_port, .. } = &answer.address;
                 log::warn!("cluster-seeds names {ip}:{bus_port}, which is in another cluster.");
             }

@@ -24,6 +24,7 @@ const STALE_MS: u64 = 5000;
 /// A new node logs why it waits when the reason has lasted this long.
 const LASTING_MS: u64 = 1000;
 
+/// One line of the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// Milliseconds since the Unix epoch.
@@ -33,6 +34,7 @@ pub struct Event {
     is_warning: bool,
 }
 
+/// What the autopilot does at the moment, in one word.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Activity {
@@ -48,6 +50,7 @@ pub enum Activity {
     Left,
 }
 
+/// The state of the autopilot, as an operator sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub activity: Activity,
@@ -118,7 +121,7 @@ pub(super) struct Timeline {
     confirmed_ms: Option<u64>,
     /// The number of working nodes that the planner has seen for `status`.
     working_nodes: usize,
-    /// Since when the autopilot waits for the reason in `status`, if the server log lacks it.
+    /// Since when the autopilot waits for the reason in `status`. `None` once the reason is logged.
     unlogged_ms: Option<u64>,
     events: VecDeque<Event>,
     /// On the planner: whether the other nodes lack `status`.
@@ -183,7 +186,7 @@ impl Timeline {
         self.status.activity != Activity::Idle
     }
 
-    /// The status for a client. What this node knows itself overrides an older word of the planner.
+    /// The status for a client. This node's own knowledge overrides an older status of the planner.
     pub(super) fn current_status(
         &self,
         cluster: &Cluster,

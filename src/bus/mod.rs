@@ -10,6 +10,8 @@
 //!
 //! `link.rs` has the states and buffers of one link. `nodes_file.rs` locks and replaces nodes.conf.
 //! `start.rs` creates the cluster from that file.
+//!
+//! `config/access.rs` says when the bus may be open, and `io/tls/ways.rs` what a peer must prove.
 
 mod link;
 mod nodes_file;

@@ -22,12 +22,12 @@ pub struct Outbox {
 }
 
 impl Outbox {
-    /// Requests work for [`Cluster::before_sleep`].
+    /// Requests work for [`super::Cluster::before_sleep`].
     pub fn mark(&mut self, todo: Todo) {
         self.todo |= todo;
     }
 
-    /// Rate-limits the warning that the shard cannot serve. Returns true if a warning is due.
+    /// Whether a repeating warning may be logged now. All such warnings share one rate limit.
     pub fn is_warning_due(&mut self, now_ms: u64) -> bool {
         let is_due = now_ms.abs_diff(self.warned_ms) >= WARNING_MS;
         if is_due {
@@ -57,7 +57,7 @@ bitflags! {
     pub struct Todo: u16 {
         const UPDATE_STATE = 1;
         const FAILOVER = 1 << 1;
-        /// Tell the primary of this node that this node is its replica.
+        /// Send a heartbeat to the new primary, so that this replica can confirm writes at once.
         const GREET_PRIMARY = 1 << 2;
         /// Process the heartbeats that arrived during a busy script.
         const POSTPONED = 1 << 3;
@@ -72,6 +72,7 @@ bitflags! {
     }
 }
 
+/// Work that the event loop does for the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Open a link. The loop reports the result by `link_connected` or `link_closed`.
@@ -158,6 +159,7 @@ pub enum Notice {
     StateSynced,
     /// This node has forgotten its cluster and the state of the autopilot.
     Reset,
+    /// CLUSTER LEAVE is complete.
     HasLeft,
     /// A sentence for the operator.
     Warning(String),

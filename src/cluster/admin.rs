@@ -464,8 +464,8 @@ impl Cluster {
         if self.peers.nodes[primary].is_replica() {
             return Err(AdminError::ReplicateReplica);
         }
-        // An empty copy protects no data. But with members, the target's search must get its
-        // answer.
+        // A keeper without keys may leave, because no data depends on it. But with members, the
+        // target's search needs the answer of each keeper.
         let has_keys =
             self.slot_states.kept_slots().iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
         let is_keeper = has_keys || self.role.has_members() && self.moves().has_pending_moves();

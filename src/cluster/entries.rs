@@ -54,8 +54,8 @@ pub enum EntrySource {
 struct Mark {
     shard: ShardId,
     term: Term<NodeId>,
-    /// The data has at least this offset. Files that cannot continue their history give a node an
-    /// empty log.
+    /// The data has at least this offset. The log may be shorter: a node starts with an empty log
+    /// if its files cannot continue the replication history.
     offset: u64,
     /// Whether [`Entry::Left`] follows the mark.
     is_left: bool,
@@ -98,11 +98,12 @@ impl Entries {
     }
 
     /// Whether this primary is outside the shard of its last mark, and the log does not say so.
-    pub(super) fn has_foreign_mark(&self, nodes: &Nodes) -> bool {
-        let is_foreign = |mark: Mark| !mark.is_left && mark.shard != nodes.me().shard;
-        self.mark.is_some_and(is_foreign) && nodes.me().is_primary()
+    pub(super) fn has_mark_of_other_shard(&self, nodes: &Nodes) -> bool {
+        let is_of_other_shard = |mark: Mark| !mark.is_left && mark.shard != nodes.me().shard;
+        self.mark.is_some_and(is_of_other_shard) && nodes.me().is_primary()
     }
 
+    /// Notes that the rest of the log does not belong to the shard of the last mark.
     pub(super) fn note_left_shard(&mut self) {
         self.mark.iter_mut().for_each(|mark| mark.is_left = true);
     }

@@ -10,6 +10,7 @@ use crate::base::rng::Rng;
 /// Length of node ids and shard ids (Redis: CLUSTER_NAMELEN).
 pub const ID_LEN: usize = 40;
 
+/// The error for a text that is not a valid ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotAnId;
 
@@ -93,8 +94,7 @@ impl ShardId {
     }
 }
 
-/// The logical clock of the cluster. If two nodes claim a slot, the node with the greater epoch
-/// owns it.
+/// The logical clock of the cluster. Each election and each new claim gets a greater epoch.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,
 )]

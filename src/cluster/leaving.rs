@@ -1,14 +1,15 @@
-//! MIGRATE in a shard with members. The target may restore a key although the source never hears of
-//! it: the reply is late, or the source fails. The target's copy must not outlive a later write at
-//! the source. So:
+//! MIGRATE in a shard with members. The target may restore a key without the source learning of
+//! that, because the reply is late or the source fails. The target's copy must not outlive a later
+//! write at the source. So MIGRATE has three steps:
 //!
-//! 1. The source commits the keys as *leaving*. It serves them no more, and sends no client to the
-//!    target for them. The target serves only requests for one key, which is the key of the ASK.
-//!    So no client can change either copy.
-//! 2. MIGRATE sends the keys with a [`Fence`]. The source removes those that the target has taken.
-//! 3. If the source does not know the answer for some keys, whoever leads the source asks the
-//!    target to roll the batch back. The target removes its copies, and refuses the fence from then
-//!    on. When that is committed, the source serves the keys again.
+//! 1. The source commits a *batch* of keys as *leaving*. The source neither serves these keys nor
+//!    sends clients to the target for them. The target serves only the one key of an ASK. So no
+//!    client can change either copy.
+//! 2. MIGRATE sends the keys with a [`Fence`]. The source removes each key that the target
+//!    confirms.
+//! 3. If a reply is missing, the primary of the source asks the target to roll the batch back. The
+//!    target removes its copies, and refuses the fence from then on. When the target has committed
+//!    the removal, the source serves the keys again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,7 +52,7 @@ pub(crate) struct Batch {
 enum State {
     /// The MIGRATE of this client waits for the commit, at most until this time.
     Waits(u64, u64),
-    /// The batch is committed. If the client has not sent it by the next cron run, it has given up.
+    /// The batch is committed. This client must send the keys before the next cron run.
     Ready(u64),
     /// The target may have some of the keys. `asked` is the last term that was asked to roll back.
     InDoubt { asked: u64 },
@@ -83,23 +84,23 @@ pub(crate) struct Rollbacks {
     answers: Vec<(NodeId, Fence, Slot, Barrier)>,
 }
 
-/// A target without a commit gets the same requests again and again.
+/// The limit for waiting answers. Sources repeat their requests while a target cannot commit.
 const ANSWERS_MAX: usize = 256;
 
 /// What MIGRATE does next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MigrateStep {
-    /// It sends the keys, as in Redis.
+    /// Send the keys, as in Redis.
     Unfenced,
-    /// It calls [`super::Cluster::begin_leaving`], and waits.
+    /// Call `Leaving::begin_leaving`, and wait.
     Announce,
-    /// It runs again when [`Leaving::may_migrate`] says so.
+    /// Wait until [`Leaving::may_migrate`] is true, and run again.
     Wait,
-    /// It sends the keys with this fence, and calls [`super::Cluster::end_leaving`].
+    /// Send the keys with this fence, and call `Leaving::end_leaving`.
     Fenced(Fence),
 }
 
-/// Waits for the commit of all changes so far. The offset is known when the log has them.
+/// Waits for the commit of all changes so far. The offset is set when the log has these changes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Barrier(Option<u64>);
 
@@ -217,10 +218,12 @@ impl Leaving {
         }
     }
 
+    /// Whether the MIGRATE of `client` need not wait for a commit or for another batch.
     pub fn may_migrate(&self, slot: Slot, client: u64, role: &Role) -> bool {
         self.batches.get(&slot).is_none_or(|it| it.is_of(client) && it.barrier.is_passed(role))
     }
 
+    /// Logs a batch. The MIGRATE of `client` waits for the commit until `until_ms`.
     pub(crate) fn begin_leaving(
         &mut self,
         slot: Slot,
@@ -234,7 +237,8 @@ impl Leaving {
         self.log_leaving(slot, Batch { state: State::Waits(client, until_ms), ..batch }, cx);
     }
 
-    /// `in_doubt` are the keys for which the target's answer is missing.
+    /// Ends the batch of a slot. The keys `in_doubt` stay leaving, because their replies are
+    /// missing.
     pub(crate) fn end_leaving(&mut self, slot: Slot, in_doubt: &[&[u8]], cx: &mut Context) {
         if let Some(Batch { id, target, keys, .. }) = self.batches.remove(&slot) {
             let keys = KeyNames::new(keys.db, in_doubt.iter().copied());
@@ -255,7 +259,7 @@ impl Leaving {
         }
     }
 
-    /// Does what has waited for a commit. Runs at the end of each turn.
+    /// Sends the answers that are committed, and sets new barriers. Runs at the end of each turn.
     #[inline]
     pub(crate) fn poll(&mut self, env: Env, cx: &mut Context) {
         Self::send_committed_answers(env, cx);
@@ -282,7 +286,7 @@ impl Leaving {
 
     fn ask_to_roll_back(&mut self, slot: Slot, cx: &mut Context) {
         let Batch { id, target, keys, .. } = &self.batches[&slot];
-        // An operator has forgotten the target, perhaps only its former primary.
+        // If the node of the batch is forgotten, the open slot may still name that node's shard.
         let target = cx.peers.nodes.find(target).or(cx.routing.slots().migrating_to(slot));
         let target = target.and_then(|target| cx.peer_for(target));
         let Some(target) = target else { return self.end_leaving(slot, &[], cx) };
@@ -292,8 +296,11 @@ impl Leaving {
         batch.state = State::InDoubt { asked: fence.epoch };
     }
 
-    /// A request to a later term of the target may still be on its way. It would remove the keys
-    /// after the next MIGRATE. So only the answer of that term counts.
+    /// Ends a batch in doubt. Only the answer of the last asked term counts. Otherwise:
+    ///
+    /// 1. The source asks the target's primary A, and after a failover asks the new primary B.
+    /// 2. The answer of A arrives, and the next MIGRATE moves the keys to B.
+    /// 3. The request reaches B, and B removes the only copy.
     pub(super) fn on_rolled_back(&mut self, fence: Fence, slot: Slot, cx: &mut Context) {
         let awaited = State::InDoubt { asked: fence.epoch };
         let is_answered = |batch: &Batch| batch.id == fence.batch && batch.state == awaited;
@@ -327,8 +334,8 @@ impl Leaving {
         }
         let is_owner = cx.owns(slot);
         let Some(rollbacks) = cx.role.rollbacks_mut() else { return };
-        // The source may have sent the keys again since the first request. And if an operator has
-        // given this node the slot, its clients may have changed the keys.
+        // Only the first request removes keys, because the source may have sent the keys again
+        // since. An owner removes nothing, because its clients may have changed the keys.
         if rollbacks.batches.insert(fence.batch) && !is_owner {
             cx.out.actions.push(Action::DropKeys(keys));
         }

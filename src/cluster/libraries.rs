@@ -1,9 +1,9 @@
 //! A shard that gets its first slots asks another primary for its function libraries. Clients load
 //! libraries only on primaries with slots, so the shard has missed them.
 //!
-//! The primary asks while it imports its first slot key by key, and once more when it has slots,
-//! however it has got them. `migration/libraries.rs` applies the answers. An atomic migration also
-//! sends the libraries in order with its keys, so that no FCALL fails when the owner changes.
+//! The primary asks while it imports its first slot key by key, and once more when it owns slots.
+//! `migration/libraries.rs` applies the answers. An atomic migration also sends the libraries in
+//! order with the keys, so that no FCALL fails when the owner changes.
 
 use crate::cluster::wire::message::Message;
 use crate::cluster::{
@@ -13,7 +13,7 @@ use crate::cluster::{
 /// The name and the text of each library of a node.
 pub type LibraryTexts = Vec<(Box<[u8]>, Box<[u8]>)>;
 
-/// More bytes of names and texts may not fit into a packet, in which a byte can take four.
+/// The limit for all names and texts together. In a packet, one byte can take up to four bytes.
 const TEXT_BYTES_MAX: usize = crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX / 5;
 
 /// Whether this node still needs the libraries.
@@ -24,7 +24,7 @@ pub struct Libraries {
 }
 
 impl Libraries {
-    /// Asks for the libraries, if this is the time for it. The cron repeats the question.
+    /// Asks another primary for the libraries, if this shard lacks them. The cron calls this again.
     pub(crate) fn ask(
         &mut self,
         may_write: bool,
@@ -97,7 +97,7 @@ impl Libraries {
         }
     }
 
-    /// Call this after [`Action::CopyLibraries`] was performed. Returns whether it was the last.
+    /// Call this after [`Action::CopyLibraries`]. Returns whether no further copy will follow.
     pub fn note_libraries_copied(&mut self, nodes: &Nodes, routing: &Routing) -> bool {
         self.are_lacking = !routing.has_slots(nodes);
         routing.has_slots(nodes)

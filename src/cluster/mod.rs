@@ -14,7 +14,7 @@
 //! | `slot_states/` | [`SlotStates`] | Which shard owns a slot, and what are its keys here? |
 //! | `routing/` | [`Routing`] | Where does a request go? |
 //! | `store/` | [`Store`] | Does nodes.conf have each change? |
-//! | `redis_rules/` | | What do the claims of Redis and Valkey mean? |
+//! | `redis_rules/` | | What can a foreign node do, and what do its claims mean? |
 //! | `wire/` | | What do packets and messages look like? |
 //! | `entries.rs` | `Entries` | What does a primary log besides the changes of keys? |
 //! | `leaving.rs` | [`Leaving`] | Which keys may be on both ends of a MIGRATE? |
@@ -26,7 +26,7 @@
 //!
 //! [`Cluster`] connects the parts:
 //!
-//! | file | what passes it |
+//! | file | what the file handles |
 //! |---|---|
 //! | `start.rs` | a new node, the founding of a cluster, and nodes.conf |
 //! | `turn.rs` | the cron and the end of a turn |
@@ -35,6 +35,12 @@
 //! | `ownership.rs` | the slot map's changes, questions and answers |
 //! | `moves.rs` | the steps of a migration, and the entries in the log |
 //! | `admin.rs` | the commands of an operator and of the autopilot |
+//!
+//! Invariants between the parts (`Cluster::check`):
+//! 1. The slot map belongs to the shard of this node.
+//! 2. Only a primary writes versions of the slot map.
+//!
+//! The glossary in `src/architecture.md` explains the words.
 
 mod action;
 mod admin;
@@ -122,13 +128,14 @@ pub struct Copied {
     /// The offset up to which the keys reflect the log, also while a snapshot is on its way. `None`
     /// while the keys change without the log.
     pub log_end: Option<u64>,
-    /// Whether the log follows a primary. That lasts a moment longer than the role in the cluster.
+    /// Whether the log is a copy of a primary's log. After a promotion, this stays true until the
+    /// event loop has performed [`Action::Follow`].
     pub is_copy: bool,
     /// The shard that this replica has left, until its next synchronization.
     pub former_shard: Option<ShardId>,
 }
 
-/// The data that the event functions need.
+/// The clocks and the data of this node at the moment of an event.
 #[derive(Clone, Copy)]
 pub struct Env<'a> {
     /// The wall clock, milliseconds since the Unix epoch.

@@ -187,7 +187,10 @@ impl Cluster {
     /// keys keeps its position, because an operator may bring back a lost nodes.conf.
     pub(super) fn log_left_shard(&mut self, env: Env) {
         let has_own_log = !env.copied.is_loading && !env.copied.is_copy;
-        if self.entries.has_foreign_mark(&self.peers.nodes) && has_own_log && env.keys.is_empty() {
+        if self.entries.has_mark_of_other_shard(&self.peers.nodes)
+            && has_own_log
+            && env.keys.is_empty()
+        {
             self.entries.note_left_shard();
             self.entries.queue_entry(Entry::Left {});
         }

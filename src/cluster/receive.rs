@@ -195,8 +195,8 @@ impl Arrival<'_> {
         if !self.process_term(shard, cluster) {
             return cluster.set_shard(sender, shard);
         }
-        // Redis also takes the epoch from other packets, but ignores their slots. Until the next
-        // heartbeat, its UPDATE then names the sender's old slots with the new epoch.
+        // Only a heartbeat raises the config epoch. Redis also takes the epoch from other packets,
+        // but ignores their slots. An UPDATE of Redis can then pair old slots with a new epoch.
         cluster.peers.nodes.raise_config_epoch(sender, header.config_epoch, &mut cluster.out);
         if let Some(shard) = cluster.with_peers(|peers, cx| peers.process_role(sender, header, cx))
         {
@@ -245,8 +245,11 @@ impl Arrival<'_> {
         header.replica_of.is_some() && winner != sender
     }
 
-    /// Tells a primary with the term `epoch` that it was replaced by a node that is no longer in
-    /// its shard. No heartbeat names the newer term any more.
+    /// Handles this order of events. The sender A is the primary of the term `epoch`.
+    ///
+    /// 1. A is cut off, and B wins a newer term of A's shard.
+    /// 2. B leaves the shard, or is forgotten. No heartbeat names B's term any more.
+    /// 3. A returns. This node finds B's term in its slot map, and tells A.
     fn tell_of_lost_successor(self, shard: ShardId, epoch: u64, cluster: &mut Cluster) {
         let primary = self.sender;
         let newest = cluster.slot_states.map().terms().of(shard);

@@ -188,7 +188,8 @@ impl Cluster {
             let Profile { shard, config_epoch, .. } = *self.peers.nodes[owner];
             self.slot_states.assign(shard, config_epoch.0, slots);
         }
-        // Among the nodes of a shard, the config epoch has shown the newest primary so far.
+        // Redis has no terms: the config epoch shows the newest primary. So that epoch becomes the
+        // first term.
         let Profile { id: primary, shard, config_epoch: Epoch(epoch), .. } = **self.me();
         if owned.contains_key(&self.myself()) && self.me().is_primary() && epoch > 0 {
             self.set_term(shard, Term { epoch, primary });
@@ -196,8 +197,8 @@ impl Cluster {
         }
     }
 
-    /// Whether this node of a group has read the nodes.conf of a cluster of several shards. A file
-    /// of the group itself never counts as one, whatever a peer has made the node write into it.
+    /// Whether this node of a failover group has read the nodes.conf of a cluster with several
+    /// shards. False for each file that a group has written, so that no peer can prevent a start.
     pub fn is_group_from_cluster_file(&self) -> bool {
         let owners = self.peers.nodes.iter().filter(|&(index, _)| self.routing.owns_slots(index));
         self.settings.is_group() && !self.store.has_group_file() && owners.count() > 1
@@ -205,25 +206,25 @@ impl Cluster {
 
     // ---- founding
 
-    /// Makes this new node a member of a new cluster. All members get the same list, in which all
+    /// Makes this new node a founder of a cluster. All founders get the same list, in which the
     /// primaries come first. The cluster accepts commands at once, because no other node can have a
     /// newer state.
     pub fn found(&mut self, founders: &[Founder], now_ms: u64) {
-        let mut members: Vec<NodeIndex> = Vec::with_capacity(founders.len());
+        let mut indexes: Vec<NodeIndex> = Vec::with_capacity(founders.len());
         for (epoch, founder) in (1..).map(Epoch).zip(founders) {
             let Founder { id, shard, address, slots, replica_of } = founder.clone();
             let known = self.peers.nodes.find(&id);
             let node = Node::new(id, shard, NodeFlags::PRIMARY, address.clone(), now_ms);
             let Some(index) = known.or_else(|| self.peers.nodes.insert(node)) else { return };
             self.peers.nodes.edit(index, |node| node.address = address);
-            members.push(index);
+            indexes.push(index);
             if let Some(primary) = replica_of {
                 // A primary that gets its slots after the first replica would count as orphaned.
                 if !self.peers.nodes.any_replicas() {
                     self.mark(Todo::LEADERS);
                     self.update_slots();
                 }
-                self.found_replica(index, members[primary]);
+                self.found_replica(index, indexes[primary]);
                 continue;
             }
             self.peers.nodes.edit(index, |node| node.config_epoch = epoch);

@@ -49,7 +49,8 @@ impl Cluster {
         self.mark(Todo::SHARD | Todo::SLOTS);
     }
 
-    /// Lets a replaced primary without members go on, because its shard has no other primary.
+    /// Begins a term without an election. This primary was replaced, but its successor is gone, and
+    /// its shard has no members.
     pub(super) fn begin_own_term(&mut self) {
         let epoch = self.leaders.max_epoch(&self.peers.nodes).next().0;
         let term = Term { epoch, primary: self.me().id };
@@ -58,7 +59,7 @@ impl Cluster {
         self.with_role(|role, cx| role.reload_protocol(cx));
     }
 
-    /// Lets the slot map lead exactly while this node is a primary that may add to its log.
+    /// Lets the slot map write versions exactly while this node is a primary with its own log.
     pub(super) fn follow_role(&mut self, env: Env) {
         let has_own_log = self.ownership.is_loaded && !env.copied.is_loading && !env.copied.is_copy;
         let leads = has_own_log && self.role.leads() && self.role.has_own_log();
@@ -88,7 +89,8 @@ impl Cluster {
         self.slot_states.change(|map| map.learn_terms(&Terms([(shard, term.epoch)].into())));
     }
 
-    /// A status may name a newer term before a heartbeat does.
+    /// Adopts the term that the shard protocol has learned. A status may name a newer term before a
+    /// heartbeat does.
     pub(super) fn adopt_term(&mut self) {
         let shard = self.me().shard;
         if let Some(term) =
@@ -119,7 +121,8 @@ impl Cluster {
             return;
         };
         self.set_term(shard, term);
-        // A replica and its primary change their shard only together, and not on hearsay.
+        // This replica changes its shard together with its primary. Only a heartbeat of that
+        // primary causes the change, and not the packet of a third node.
         if self.me().replica_of != Some(new) || shard == self.me().shard {
             self.peers.nodes.set_as_primary(new, &mut self.out);
             self.peers.nodes.set_shard(new, shard);
@@ -171,24 +174,26 @@ impl Cluster {
 
     /// Makes this node a replica of another node (Redis: clusterSetMaster).
     pub(super) fn become_replica_of(&mut self, primary: NodeIndex) {
-        if self.entries.has_foreign_mark(&self.peers.nodes) {
+        if self.entries.has_mark_of_other_shard(&self.peers.nodes) {
             self.entries.note_left_shard();
         }
         let former_shard = self.me().shard;
         let changes_shard = former_shard != self.peers.nodes[primary].shard;
-        let has_foreign_data = changes_shard && self.me().replica_of != Some(primary);
+        let has_data_of_other_shard = changes_shard && self.me().replica_of != Some(primary);
         self.with_role(|role, cx| role.become_replica(primary, cx));
         if changes_shard {
             self.join_shard(self.peers.nodes[primary].shard);
         }
         self.slot_states.step_down();
         if self.peers.nodes[primary].writes_no_entries() {
-            // This primary writes no entries, so the records would become outdated.
+            // Without entries, the records of the slots would become outdated.
             self.slot_states.on_log_dropped();
         }
         self.update_slots();
         self.with_role(|role, cx| role.follow_primary(cx));
-        self.out.actions.extend(has_foreign_data.then_some(Action::DisownData(former_shard)));
+        self.out
+            .actions
+            .extend(has_data_of_other_shard.then_some(Action::DisownData(former_shard)));
     }
 
     /// Joins the heir as soon as no move needs this node in its shard.
@@ -207,7 +212,8 @@ impl Cluster {
         }
         let is_keeper = self.slot_states.any(|state| state.is_kept());
         let may_leave = match self.me().replica_of.map(|primary| &self.peers.nodes[primary]) {
-            // The primary needs its members for the last commit. They follow when it has left.
+            // The primary needs its members for its last commit. So members leave after the
+            // primary.
             Some(primary) => {
                 !is_keeper && (!self.role.has_members() || primary.is(NodeFlags::FAILING))
             }
@@ -230,18 +236,19 @@ impl Cluster {
         if self.me().replica_of == Some(index) && self.me().shard != shard {
             let disown = Action::DisownData(self.me().shard);
             self.join_shard(shard);
-            // If the node is still a primary, this replica has only learned the name of its shard.
+            // If `index` is still a primary, this replica has only learned the ID of its shard. The
+            // data of this replica is still valid then.
             self.out.actions.extend(self.peers.nodes[index].is_replica().then_some(disown));
         }
     }
 
-    /// Makes this node a part of another shard. It forgets all that it knows about the former one.
+    /// Moves this node to another shard. This node forgets the members of its former shard.
     pub(super) fn join_shard(&mut self, shard: ShardId) {
         self.with_role(|role, cx| role.enter_shard(shard, cx));
         self.store.note_new_shard();
         self.slot_states.join(shard);
         self.mark(Todo::LEADERS);
-        // The slots of the former shard have not left it, so that shard has no heir.
+        // The former shard keeps its slots. So an heir that this update finds does not count.
         self.update_slots();
         self.ownership.heir = None;
     }
@@ -272,7 +279,7 @@ impl Cluster {
 
     // ---- nodes are forgotten
 
-    /// Removes a node and all references to it. Its shard may end with it.
+    /// Removes a node and all references to the node. A shard ends with its last node.
     pub(crate) fn remove_node(&mut self, index: NodeIndex) {
         let gone = self.peers.remove(index, &mut self.out);
         self.role.on_node_removed(&gone, &self.peers.nodes);
@@ -283,6 +290,7 @@ impl Cluster {
         }
     }
 
+    /// Makes this node an empty primary that knows no other node (CLUSTER RESET).
     pub(super) fn forget_everything(&mut self, kind: ResetKind, env: Env<'_>) {
         let was_replica = self.me().is_replica();
         self.with_role(|role, cx| role.become_primary(cx));
@@ -319,7 +327,7 @@ impl Cluster {
         self.peers.note_first_place(&self.settings);
     }
 
-    /// Another node has forgotten this node. For a leaving node, that is the last step.
+    /// Processes the news that another node has forgotten this node. That completes CLUSTER LEAVE.
     pub(super) fn on_forgotten(&mut self, env: Env) {
         // A replica that was down when its shard ended still counts as a replica of this node.
         let works = |replica| !self.nodes()[replica].is(NodeFlags::FAILING);

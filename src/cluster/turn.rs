@@ -50,7 +50,8 @@ impl Cluster {
         if self.out.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
-        // A winner would rewrite its data files from the part that it has loaded.
+        // A node must not win while it loads. The winner would rewrite its data files from an
+        // incomplete set of keys.
         if self.out.todo.contains(Todo::FAILOVER)
             && self.ownership.is_loaded
             && let Some(term) = self.with_role(|role, cx| role.continue_failover(env, cx))
@@ -183,7 +184,7 @@ impl Cluster {
         }
     }
 
-    // ---- the autopilot. The cluster carries its packets and its state, and reads neither.
+    // ---- the packets of the autopilot, which the cluster carries but does not read
 
     /// Sends a message to each node of `to` that has a link. This node may be among them.
     pub fn send_autopilot_message(&mut self, to: &[NodeId], text: &[u8]) {
@@ -236,8 +237,8 @@ impl Cluster {
         }
     }
 
-    /// Sends a vote (Redis: clusterSendFailoverAuth). Its epoch is that of the request, although
-    /// this node may have learned of a later epoch since.
+    /// Sends a vote (Redis: clusterSendFailoverAuth). The vote names the epoch of the request, even
+    /// if this node knows a later epoch by now.
     fn send_vote(&mut self, Vote { candidate, epoch, known }: Vote) {
         let Some(index) = self.peers.nodes.find(&candidate) else { return };
         let digest = self.slot_states.map_digest(&self.leaders, &self.peers.nodes);
@@ -258,7 +259,7 @@ impl Cluster {
             self.peers.link_for_messages(index)
         };
         let Some(link) = link else { return };
-        // The vote never arrives without the news, because all use one link.
+        // One link carries the records, the map and the vote. So the vote never arrives alone.
         news.iter().for_each(|message| self.peers.send([link], self.peers.packet_of(message)));
         let vote = Outgoing::from(Body::AuthAck).in_election(epoch, MessageFlags::empty());
         self.peers.send([link], vote);

@@ -1,6 +1,8 @@
 //! [`Core`] holds the subjects of a node, its configuration and its time. `dispatch` runs commands
 //! on it. `server` has the sockets, and provides the input and the time. The files of this folder
 //! connect subjects where a command handler needs that.
+//!
+//! `unit.rs` has the execution units, and `info/` assembles INFO.
 
 mod access;
 mod autopilot;

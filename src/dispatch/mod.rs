@@ -1,6 +1,9 @@
 //! Finds and runs the command of a request. This includes the command table, the checks before a
 //! command runs (gates), transactions, blocking commands and scripts. The code does not depend on
 //! command names: flags in the declaration of a command describe its special behaviour.
+//!
+//! The declaration of a command names its keys. So `gates.rs` decides about redirection and rights
+//! before the command runs. `blocked.rs` has the commands that wait.
 
 mod audit;
 pub mod blocked;

@@ -8,6 +8,10 @@
 //! and hashes with expiring fields are listed by their next expiry (`field_expiry.rs`).
 //!
 //! The caller must check database indexes. An index out of range panics.
+//!
+//! `snapshot.rs` keeps the old state of a key before a command changes the key: a copy, shared
+//! nodes, or single elements (`frozen.rs`). `eviction.rs` chooses victims. `streams.rs` lists the
+//! streams that need a format of Redis 8.
 
 mod access;
 pub mod audit;

@@ -18,6 +18,8 @@
 //!
 //! `eviction` frees keys and clients, `defrag` closes gaps, `sockets` limits the kernel's memory,
 //! and `usage` has the figures of INFO and MEMORY STATS.
+//!
+//! `base/alloc.rs` counts the allocations.
 
 pub mod defrag;
 mod eviction;

@@ -9,6 +9,9 @@
 //! - `slot_usage`: the bytes and the load of each slot, for a balance
 //! - `system`: the last sample of the operating system's figures
 //! - `fields`: the typed list in which figures are reported. `core/info/` fills such lists.
+//!
+//! Only a command that reaches the `Triggers` goes to the command logs, MONITOR, slots and hot keys
+//! (`dispatch/measure.rs`).
 
 pub mod command_log;
 pub mod durations;

@@ -7,6 +7,10 @@
 //! dangerous functions. Lua's hook and every library function with a long loop ask the host whether
 //! the script may continue (`stack/hook.rs`), and `stack/heap.rs` limits its memory. A client
 //! steps through a script with `debugger`.
+//!
+//! Only a script that assigns to no global gets around the proxy of the globals (`bytecode.rs`).
+//! `dispatch/debugging.rs` runs the debugger for a client, and `dispatch/overlay.rs` keeps the
+//! changes of SCRIPT DEBUG YES from the node.
 
 mod api;
 mod arguments;

@@ -26,6 +26,8 @@
 //! | `survey.rs` | reads a snapshot without loading it, before a replica removes its data |
 //! | `skipped.rs` | refuses or skips the keys of types that this server does not have |
 //! | `paths.rs` | the names of temporary files, and their removal after a crash |
+//!
+//! `rdb/version.rs` has the versions and dialects of Redis and Valkey.
 
 mod loader;
 mod paths;

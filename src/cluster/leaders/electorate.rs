@@ -1,8 +1,8 @@
 //! Whose majority counts: for elections, for marking a node as failed, and for the cluster state.
 //!
-//! In Redis, the *voters* are the primaries with slots. One or two of them cannot replace a failed
-//! one. So in a *small* cluster, the nodes of a shard vote for this shard instead, if there are at
-//! least three. They follow the same rules as other voters (`vote.rs`).
+//! In Redis, the *voters* are the primaries with slots. A *small* cluster has one or two such
+//! primaries, which cannot replace a failed one. There, a shard of at least three nodes elects with
+//! the votes of its own nodes. These nodes follow the same rules as other voters (`vote.rs`).
 //!
 //! In a shard with members, a candidate needs the majority of each quorum that it knows. A quorum
 //! is dropped only with the votes of its own majority. So a candidate with old quorums meets a
@@ -138,8 +138,8 @@ impl<'a> Electorate<'a> {
         }
     }
 
-    /// Whether this node hears each node that can still answer, and `counts` accepts those of its
-    /// shard. Any of them may be the last one that knows a newer list of members.
+    /// Whether this node hears each node that can still answer, and `counts` accepts all nodes of
+    /// this shard. Any of these nodes may be the last one that knows a newer list of members.
     fn hears_all_nodes(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let saved = self.shard.saved();
         let has_departed = |id| saved.departed.contains(&id) && saved.lists.contains(id);
@@ -167,8 +167,12 @@ impl<'a> Electorate<'a> {
     pub(crate) fn confirms_failure(&self, node: NodeIndex, reporters: &[NodeId]) -> bool {
         let is_primary =
             |id: &&NodeId| self.nodes.find(id).is_some_and(|it| self.nodes[it].is_primary());
-        // The only primary may be the node that is cut off. Its FAIL would arrive after the
-        // failover, and depose its successor. A spare is no successor, and has no other judge.
+        // The report of the only primary A is not enough for a node B that may lead. Otherwise:
+        // 1. A is cut off, and marks B as failed.
+        // 2. B wins the election.
+        // 3. A's FAIL arrives, and the shard replaces B.
+        //
+        // For a spare, A's report is enough, because no other node may report a spare.
         let may_lead = self.votes_beside(self.nodes.myself(), node) || self.is_voter(node);
         let is_alone = self.routing.size() == 1 && self.shard_votes() && may_lead;
         let primaries_agree = reporters.iter().filter(is_primary).count() >= self.majority();

@@ -2,10 +2,14 @@
 //! redirect needs this answer. [`Leaders`] has the epochs of the cluster, the newest term of each
 //! shard, and the votes that this node has given. A shard has no term before its first election.
 //!
-//! A shard may seem to have two primaries, because a replaced one has not heard of its successor.
-//! Between nodes of this program, the newer term decides. So a replaced primary cannot win the
-//! shard back with a new config epoch. Other programs have no terms. If one of the two primaries
-//! runs another program, the greater config epoch decides, as in Redis.
+//! A shard may seem to have two primaries, because a replaced primary has not heard of its
+//! successor. The newer term decides. So a replaced primary cannot win the shard back with a new
+//! config epoch. `redis_rules/` decides if one of the two primaries is foreign.
+//!
+//! Invariants (`Leaders::check`):
+//! 1. The epoch of the last vote is at least the epoch that nodes.conf had at the start.
+//! 2. The table of leaders has the shard of this node.
+//! 3. Each primary in the table of leaders is a known node.
 //!
 //! | file | job |
 //! |---|---|
@@ -127,9 +131,9 @@ impl Leaders {
         self.epoch_count.note(Urgency::Sync);
     }
 
-    /// Call this before a known node's packet takes effect. Elections count on from the current
-    /// epoch, so a term or a claim far beyond it could never be replaced. A node that joins a shard
-    /// promises the next epoch, so one step ahead is normal.
+    /// Raises the current epoch to the greatest epoch in a known node's packet. An election uses
+    /// the epoch after the current epoch, so no election could replace a term far beyond it. One
+    /// step ahead is normal, because a node that joins a shard promises the next epoch.
     pub(super) fn keep_up_with(&mut self, bounds: Bounds) {
         if Epoch(bounds.greatest_epoch()) > self.current_epoch.next() {
             self.current_epoch = Epoch(bounds.greatest_epoch());

@@ -1,11 +1,11 @@
-//! The voters vouch for the members of each shard (`shard::Voter`). But the voters are the
-//! primaries of the moment, and they change. Two rules make each majority of voters know what an
-//! earlier majority has voted for:
+//! Each voter keeps a *shard record* with the members of each shard (`shard::Voter`). But the
+//! voters are the present primaries, and primaries change. Two rules make each majority of voters
+//! know what an earlier majority has voted for:
 //!
-//! 1. A voter sends its records before a vote, and before the first slot for a new primary. So
-//!    a new voter knows what the majority that has made it knew.
-//! 2. A replaced primary may still vote, although it lacks later records. So its vote does not
-//!    count once any voter has voted for a successor. The records name these candidates.
+//! 1. A voter sends its records before a vote, and before it gives a new primary its first slot. So
+//!    a new voter has the records of the nodes that have made it a voter.
+//! 2. A replaced primary may still vote, although it lacks later records. So the vote of a primary
+//!    does not count after any voter has voted for a successor. The records name these candidates.
 //!
 //! Each node also compares its records with those of a random node once a second. That informs the
 //! primaries that no election has made (TAKEOVER, ADDSLOTS).
@@ -118,7 +118,7 @@ impl Leaders {
             .collect()
     }
 
-    /// `None` if the node lacks no record.
+    /// The message with the records that `known` lacks. `None` if there are no such records.
     pub(crate) fn records_message(&self, known: &Known) -> Option<Message> {
         let records = self.records_for(known);
         (!records.is_empty()).then_some(Message::Records { records })
@@ -134,7 +134,8 @@ impl Leaders {
         }
     }
 
-    /// Sends the records that a node lacks. Then asks back, unless the node has answered.
+    /// Sends the records that the node `from` lacks. Unless `is_answer`, asks for that node's
+    /// records.
     pub(crate) fn on_known(
         &self,
         from: NodeIndex,

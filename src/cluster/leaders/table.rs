@@ -22,7 +22,7 @@ struct Leader {
     program: Program,
 }
 
-/// What a node can show for its claim to lead its shard.
+/// The facts that decide which of two nodes leads their shard.
 #[derive(Clone, Copy)]
 struct Title<'a> {
     node: &'a Node,
@@ -32,13 +32,13 @@ struct Title<'a> {
 }
 
 impl Title<'_> {
-    /// Whether this node is a primary that has provably replaced the node of `other`.
+    /// Whether `self.node` is a primary that has provably replaced `other.node`.
     fn replaces(&self, other: &Title<'_>) -> bool {
         let by_epoch = self.node.is_newer_by_epoch(other.node);
         self.node.is_primary() && by_epoch.unwrap_or(self.term_epoch > other.term_epoch)
     }
 
-    /// Without a proof, the shard keeps the primary that it has.
+    /// Like [`Title::replaces`]. If neither node has a proof, the primary with slots stays.
     fn beats(&self, other: &Title<'_>) -> bool {
         let rank = |it: &Title<'_>| (it.node.is_primary(), it.has_slots, it.node.config_epoch);
         self.replaces(other) || !other.replaces(self) && rank(self) > rank(other)

@@ -1,8 +1,8 @@
 //! Votes for nodes that want to become the primary of their shard. A vote is sent
 //! only when nodes.conf is on disk, because a node must not forget its vote in a crash.
 //!
-//! A candidate that has the promises of its shard's members gets the vote even if its primary
-//! works. `shard::Voter` decides about it. The rules of Redis decide about all other candidates.
+//! `shard::Voter` decides about a candidate that has the promises of its shard's members. Such a
+//! candidate gets the vote even if its primary works. The rules of Redis decide about all others.
 //!
 //! In Redis, a primary votes once in an epoch, so the elections of all shards go one after the
 //! other. If all nodes run this program, it votes once in an epoch for each shard. Two winners may
@@ -65,8 +65,8 @@ impl Leaders {
     ) -> Option<Vote> {
         let VoteRequest { sender, header, .. } = request;
         let Candidacy { shard, ref ballot, asks_survivors, .. } = request.candidacy;
-        // A candidate asks its members if the cluster is small. They may not know that yet: they
-        // may lack the part of the log in which the last slots of the shard have left.
+        // In a small cluster, a candidate asks its members. A member votes even if it does not see
+        // a small cluster yet, because its log may lack the move of the shard's last slots.
         let is_asked = ballot.has_members() && (asks_survivors || shard == cx.me().shard);
         let votes = is_asked
             || cx.electorate().is_voter(cx.myself())
@@ -100,15 +100,15 @@ impl Leaders {
         }
     }
 
-    /// A survivor has no record of the votes that the lost voters have given. But it may know their
-    /// result, or have promised it.
+    /// Whether this node knows or has promised a later term than `term`. A survivor needs this
+    /// check, because the records of earlier votes are lost with the voters.
     fn knows_later_term(&self, shard: ShardId, term: Term<NodeId>, cx: &Context) -> bool {
         let promised = if shard == cx.me().shard { cx.shard.saved().promised } else { None };
         promised.max(self.term_of(shard)) > Some(term)
     }
 
-    /// A candidate may be a voter, too. Its vote is on the disk together with its win. The error
-    /// has the lists that the ballot lacks.
+    /// Gives this candidate its own vote. The vote reaches the disk no later than the win. The
+    /// error has the lists of members that the ballot lacks.
     pub(crate) fn vote_for_myself(
         &mut self,
         ballot: &Ballot<NodeId>,
@@ -179,8 +179,8 @@ impl Leaders {
         })
     }
 
-    /// The rules of Redis. Returns the candidate's primary, or the reason for a refusal. This node
-    /// stands in for a primary that it has missed, so that it still notes its vote.
+    /// Applies Redis's rules for votes. Returns the node in whose entry the vote is noted: the
+    /// candidate's primary, or this node if it has missed that primary. The error is for the log.
     fn check_vote_request(
         &self,
         sender: NodeIndex,
@@ -212,9 +212,11 @@ impl Leaders {
         Ok(primary)
     }
 
-    /// Whether the candidate's primary has joined this shard and has won a term while this node was
-    /// away. This node may never learn of that primary, because gossip names no node that has lost
-    /// its address.
+    /// Whether this node has missed the candidate's primary P, in this order of events:
+    ///
+    /// 1. This node is down. P joins this shard, and wins a term.
+    /// 2. P fails, and another node gets P's address.
+    /// 3. This node returns, and never learns of P, because gossip omits nodes without an address.
     fn has_missed_primary_of(&self, candidate: NodeIndex, header: &Header, cx: &Context) -> bool {
         let known_epoch = self.term_of(cx.me().shard).map_or(0, |term| term.epoch);
         cx.electorate().votes_beside(cx.myself(), candidate)

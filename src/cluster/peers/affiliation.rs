@@ -17,9 +17,10 @@ use super::Context;
 use crate::cluster::wire::{Body, Header};
 use crate::cluster::{LinkId, NodeId, NodeIndex, Notice, Peers, Routing, Settings, Urgency};
 
+/// The random ID of a cluster that has formed from `cluster-seeds`.
 pub type ClusterId = NonZeroU64;
 
-/// nodes.conf keeps this state.
+/// The cluster of this node, and the progress of CLUSTER LEAVE. nodes.conf keeps both.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Affiliation {
     id: Option<ClusterId>,
@@ -75,8 +76,8 @@ impl Peers {
     /// Whether the replica `id` may copy this node. This node may have an empty volume and the
     /// address of the replica's primary. A copy would then delete the data of the replica.
     pub fn serves_replica(&self, id: &NodeId, settings: &Settings) -> bool {
-        let is_mate = |node: NodeIndex| self.nodes[node].shard == self.nodes.me().shard;
-        !settings.has_seeds() || self.nodes.find(id).is_some_and(is_mate)
+        let is_in_shard = |node: NodeIndex| self.nodes[node].shard == self.nodes.me().shard;
+        !settings.has_seeds() || self.nodes.find(id).is_some_and(is_in_shard)
     }
 
     /// Decides whether a packet belongs to the cluster of this node. If not, closes the link.
@@ -93,10 +94,10 @@ impl Peers {
         let is_known = || self.nodes.find(&header.sender).is_some();
         let is_other = match (self.cluster_id(), theirs) {
             (Some(mine), Some(theirs)) => mine != theirs,
-            // A sender without an ID may join, unless the sender has slots or knows strangers.
+            // A sender without an ID may join, unless it has slots or gossips about unknown nodes.
             (Some(_), None) => {
-                let knows_stranger = || gossip.iter().any(|it| self.nodes.find(&it.node).is_none());
-                !is_known() && (!header.slots.is_empty() || knows_stranger())
+                let knows_others = || gossip.iter().any(|it| self.nodes.find(&it.node).is_none());
+                !is_known() && (!header.slots.is_empty() || knows_others())
             }
             (None, Some(_)) => cx.routing.has_assigned_slots() && !is_known(),
             (None, None) => false,
@@ -123,7 +124,7 @@ impl Peers {
         true
     }
 
-    /// Call this when this leaving node has forgotten its cluster.
+    /// Call this when CLUSTER LEAVE has made this node forget its cluster.
     pub(crate) fn note_left(&mut self) {
         self.affiliation.change(Urgency::Sync).course = Course::HasLeft;
     }

@@ -111,7 +111,7 @@ impl Peers {
     fn check_health(&mut self, index: NodeIndex, now_ms: u64, cx: &mut Context) -> bool {
         let timeout_ms = cx.settings.node_timeout_ms;
         let node = &self.nodes[index];
-        // A node whose address another node has got does not answer, so it fails like any other.
+        // Unlike in Redis, a node in NOADDR is checked, too, and fails like any silent node.
         if node.is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE) {
             return false;
         }
@@ -119,8 +119,8 @@ impl Peers {
         let ping_delay_ms = now_ms.saturating_sub(node.ping_sent_ms);
         let data_delay_ms = now_ms.saturating_sub(node.data_received_ms);
         let silent = pings && ping_delay_ms > timeout_ms / 2 && data_delay_ms > timeout_ms / 2;
-        // Packets on the node's own link say nothing about the link to the node. But a ping may
-        // wait long behind published messages.
+        // Packets on the incoming link do not prove that the outgoing link works. But a ping may
+        // wait long behind published messages, so only a link with an empty buffer is stuck.
         let is_stuck = |link| {
             let is_drained = self.links.get(link).is_some_and(|link| link.queued_bytes == 0);
             pings && ping_delay_ms > timeout_ms && is_drained
@@ -160,8 +160,8 @@ impl Peers {
         settings.node_timeout_ms / if node.is_refusing && settings.is_group() { 2 } else { 1 }
     }
 
-    /// Reports a failing primary to its replicas at once. So they can collect the reports of the
-    /// majority without waiting for the next heartbeats.
+    /// Reports a failing primary to its replicas at once. So the replicas collect the reports of
+    /// the majority without waiting for the next heartbeats.
     fn report_to_replicas(&mut self, failing: NodeIndex, now_ms: u64, cx: &mut Context) {
         let reports = self.nodes.me().is_primary()
             || cx.electorate(&self.nodes).votes_beside(self.nodes.myself(), failing);
@@ -197,7 +197,8 @@ impl Peers {
         if !self.nodes[index].is(NodeFlags::PFAIL) || self.nodes[index].has_failed() {
             return;
         }
-        // Counting walks all reports, so it waits until they can be a majority.
+        // A count visits all reports. So skip the count while the reports are too few for a
+        // majority.
         let reporters_max = self.nodes[index].failure_reports.len() + 1;
         let electorate = cx.electorate(&self.nodes);
         if reporters_max < electorate.majority() && !electorate.is_small() {

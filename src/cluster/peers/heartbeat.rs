@@ -39,6 +39,7 @@ enum Peer {
     Wrong,
 }
 
+/// Why a handshake does not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HandshakeError {
     /// The address or a port is invalid (Redis: EINVAL).
@@ -50,6 +51,7 @@ pub enum HandshakeError {
 impl Peers {
     // ---- all packets
 
+    /// Counts and logs a malformed packet. Closes the link if the start of the next packet is lost.
     pub(crate) fn refuse(&mut self, link: LinkId, reason: Malformed) {
         self.stats.malformed += 1;
         let peer = self.links.get(link).map(|link| link.peer_ip.clone()).unwrap_or_default();
@@ -97,8 +99,10 @@ impl Peers {
         if self.nodes[sender].is(NodeFlags::MYSELF | NodeFlags::HANDSHAKE) {
             return None;
         }
-        // A sender that knows this node closes the link of its MEET at once. If that link replaced
-        // the lasting one, two nodes with seeds could miss and meet each other for ever.
+        // The link of a MEET must not replace an incoming link. Otherwise this repeats for ever:
+        // 1. A knows B, but sends MEET on a second link, and B closes A's first link.
+        // 2. A finds that B is known, and closes the second link.
+        // 3. B has no link from A now, so B's seeds make B send MEET to A.
         let is_meet = matches!(body, Body::Heartbeat { kind: Heartbeat::Meet, .. });
         let is_passing = is_meet && self.nodes[sender].inbound.is_some();
         // Only links that another node opened have no node at first.
@@ -122,8 +126,8 @@ impl Peers {
         link.takes_messages = header.takes_messages();
     }
 
-    /// The first heartbeat to a node lacks the addresses for clients, because the node might run
-    /// Redis. So they follow as soon as its program is known.
+    /// Sends the addresses for clients as soon as the sender is known to understand them. The first
+    /// heartbeat to a node lacks these extensions, because the node might run Redis.
     pub(crate) fn note_known_extensions(
         &mut self,
         sender: NodeIndex,
@@ -261,7 +265,7 @@ impl Peers {
         Peer::Wrong
     }
 
-    /// Another node has answered at the address of the node `index`.
+    /// Call this when another node has answered at the address of the node `index`.
     fn forget_address(&mut self, index: NodeIndex) {
         self.nodes.edit(index, |node| {
             node.flags |= NodeFlags::NOADDR;
@@ -319,8 +323,10 @@ impl Peers {
         let is_mutual =
             primary_id == self.nodes.me().id && self.nodes.me().replica_of == Some(sender);
         if is_mutual && (cx.shard.has_members() || !header.slots.is_empty()) {
-            // This node has won an election, and crashed before it could save that. The slots stay
-            // with the sender, until this node resumes its term or the shard elects again.
+            // 1. This node A wins an election, and the sender B becomes A's replica.
+            // 2. A crashes before it saves the win, and restarts as B's replica.
+            //
+            // B stays the primary in A's table, until A resumes its term or the shard elects again.
             return None;
         }
         if !self.nodes[sender].is_replica() {
@@ -402,7 +408,7 @@ impl Peers {
         }
     }
 
-    /// Another program does not check the ID of a cluster, so it may have met any other cluster.
+    /// Whether the gossip of `sender` may add nodes. Those nodes could be of another cluster.
     fn may_introduce(&self, sender: NodeIndex) -> bool {
         self.cluster_id().is_none() || !self.nodes[sender].ignores_identities()
     }

@@ -38,8 +38,8 @@ impl Deployment {
         Deployment { name: hash(name), other: hash(other.unwrap_or(name)) }
     }
 
-    /// The name under which two nodes talk. It is the first name of one of them: two deployments
-    /// that both had no name before must not meet during their updates.
+    /// The name under which two nodes talk. This must be the first name of at least one node.
+    /// Otherwise two deployments would meet while both change from the empty name to their own.
     fn common_name(self, peer: Deployment) -> Option<u32> {
         let accepted = |it: Deployment, name| [it.name, it.other].contains(&name).then_some(name);
         accepted(peer, self.name).max(accepted(self, peer.name))
@@ -80,8 +80,8 @@ pub struct IdentityCheck {
 enum Method {
     /// CLUSTER INTRODUCE with this argument.
     Introduce(Vec<u8>),
-    /// CLUSTER MYID, for another program. `is_on_bus` is whether the node answers on the bus port
-    /// of this address. That must do if the user for replication may not run CLUSTER MYID.
+    /// CLUSTER MYID, for a foreign node. `is_on_bus` is whether the node answers on the bus port of
+    /// this address. That answer suffices if the user for replication may not run CLUSTER MYID.
     MyId { is_on_bus: bool },
 }
 
@@ -194,8 +194,9 @@ impl Peers {
         is_refused
     }
 
-    /// A node has a new run number either after a restart, or because it is a duplicate. After a
-    /// restart, a ping ends the link to the old process, and the next packet is welcome.
+    /// Whether the sender may be a duplicate. A new run number means a restart or a duplicate. So
+    /// this node pings the old process. After a restart, the ping breaks the old link, and this
+    /// node accepts the sender's next packet.
     fn may_be_duplicate(
         &mut self,
         link: LinkId,
@@ -214,7 +215,8 @@ impl Peers {
         let Some((old_link, index)) = old_link.zip(self.nodes.find(&header.sender)) else {
             return false;
         };
-        // Only one process listens at an address. A copy may announce that address, too.
+        // Only one process listens at an address, so a sender at the known address has restarted.
+        // The source of the link counts, because a duplicate may announce the known address, too.
         let known = &self.nodes[index].address;
         let has_ip = self.links.get(link).is_some_and(|link| link.peer_ip == known.ip);
         if has_ip && header.address.bus_port == known.bus_port {
@@ -226,7 +228,7 @@ impl Peers {
             Some((known, first_ms)) if known == run => first_ms,
             _ => node.second_run.insert((run, now_ms)).1,
         };
-        // A packet of the old process may have been on its way, but not for a node timeout.
+        // A packet of the old process can be late, but not by a node timeout.
         let runs_beside = node.data_received_ms > first_ms + cx.settings.node_timeout_ms;
         if node.ping_sent_ms == 0 {
             self.send_heartbeat(old_link, Heartbeat::Ping, now_ms);
@@ -252,7 +254,8 @@ impl Peers {
         }
     }
 
-    /// The greeting of another deployment is passed on, too, so that the operator can be told.
+    /// Passes a greeting to the autopilot. The autopilot also gets the greetings of other
+    /// deployments, and reports them to the operator.
     pub(crate) fn on_greeting(
         &mut self,
         link: LinkId,

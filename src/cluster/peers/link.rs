@@ -9,6 +9,7 @@ use crate::cluster::NodeIndex;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct LinkId(pub u64);
 
+/// One connection of the bus.
 #[derive(Clone, Debug, Default)]
 pub struct Link {
     /// The node at the other end. If another node opened the link, this is None until a known node
@@ -18,7 +19,7 @@ pub struct Link {
     pub inbound: bool,
     /// Whether the link can send packets. A link that this node opens is not connected at first.
     pub connected: bool,
-    /// Whether a node of this program has sent a packet on the link.
+    /// Whether the last packet on the link has shown that the other end reads messages.
     pub takes_messages: bool,
     /// Whether the node for which this node has opened the link has answered on it.
     pub is_verified: bool,
@@ -50,6 +51,7 @@ pub enum Ends {
     All,
 }
 
+/// All links of this node.
 #[derive(Debug, Default)]
 pub struct Links {
     by_id: BTreeMap<LinkId, Link>,

@@ -13,9 +13,10 @@
 //! | `affiliation.rs` | which cluster this node belongs to, and whose packets it admits |
 //! | `succession.rs` | which nodes have lost their volumes |
 //!
-//! Invariants ([`Peers::check`]):
-//! - A node's links exist, and name that node.
-//! - A replica's primary is in the table, and is another node.
+//! Invariants (`Peers::check`):
+//! 1. Each ID names one node.
+//! 2. The links of a node exist, and name that node.
+//! 3. The primary of a replica is in the table, and is another node.
 
 mod affiliation;
 mod health;
@@ -52,6 +53,7 @@ use crate::cluster::{
 };
 use crate::shard::Shard;
 
+/// The counters of CLUSTER INFO. Each array has one element for each [`MessageKind`].
 #[derive(Clone, Debug, Default)]
 pub struct BusStats {
     pub sent: [u64; MessageKind::ALL.len()],
@@ -94,7 +96,7 @@ pub struct Peers {
     heartbeats: u64,
     /// Number of cron runs.
     ticks: u64,
-    /// Number of nodes in PFAIL with a known address, at the last cron run.
+    /// Number of nodes in PFAIL at the last cron run.
     pfail_nodes: usize,
     /// The cron run in which this replica has last announced a failure in another shard.
     announced_tick: u64,

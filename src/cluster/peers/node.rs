@@ -55,6 +55,7 @@ impl NodeFlags {
     pub const FAILING: NodeFlags = NodeFlags::PFAIL.union(NodeFlags::FAIL);
 }
 
+/// Where other nodes reach a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
     /// IP address. May be a host name if the node announces one (cluster-announce-ip). At most
@@ -147,11 +148,11 @@ pub struct Node {
     pub program: Program,
     /// The run number of the process that has answered last on the outgoing link.
     pub run: Option<u16>,
-    /// Another run number under which the node has called since, and the time of its first call.
+    /// Another run number that packets with this ID have had since, and the time of the first one.
     pub second_run: Option<(u16, u64)>,
     /// Whether the node says that it has started without nodes.conf at its present place.
     pub is_at_first_place: bool,
-    /// The node as which this one has returned after the loss of its volume (`succession.rs`).
+    /// The new ID under which the node has returned after the loss of its volume (`succession.rs`).
     pub replaced_by: Option<NodeId>,
     /// Whether the program at the other end of the links knows the extensions for `for_clients`.
     pub knows_client_extensions: bool,

@@ -26,6 +26,7 @@ impl NodeIndex {
 /// against nodes that send invented gossip.
 pub const NODES_MAX: usize = u16::MAX as usize;
 
+/// The table of nodes. The table counts each change that nodes.conf needs.
 #[derive(Debug, Default)]
 pub struct Nodes {
     slab: Slab<Node>,
@@ -143,8 +144,7 @@ impl Nodes {
         self.slab.len()
     }
 
-    /// Whether the table is empty. Never true in a cluster, which always contains this
-    /// node.
+    /// Never true after the start, because the table contains this node.
     pub fn is_empty(&self) -> bool {
         self.slab.is_empty()
     }

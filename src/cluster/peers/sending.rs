@@ -46,7 +46,7 @@ pub(super) enum Queued {
     Packet(Vec<LinkId>, Outgoing),
 }
 
-/// What the packets of this node say about it.
+/// What [`Peers`] needs from the other parts to complete the queued packets.
 pub(crate) struct Outline<'a> {
     pub header: Header,
     /// The hash of the slot map.
@@ -339,8 +339,8 @@ impl Peers {
         if with_client_extensions {
             extensions.extend(client_extensions(&me.for_clients));
         }
-        // Each heartbeat has these ports, because one without them would erase them at the
-        // receiver. Only a failover group has any, and all its nodes know the extension.
+        // A heartbeat without these ports would erase them at the receiver. Only a failover group
+        // has such ports, and all nodes of a group know the extension.
         if me.for_clients.sentinel != [0; 2] {
             extensions.push(Extension::SentinelPorts(me.for_clients.sentinel));
         }

@@ -58,7 +58,7 @@ impl Peers {
         Some(FirstPlace { host: host.clone(), bus_port: settings.bus_port })
     }
 
-    /// Updates what this node says about its place. A node that has moved never says it again.
+    /// Updates [`Node::is_at_first_place`] for this node. After one move, the flag stays false.
     pub(super) fn check_first_place(&mut self, is_loading: bool, cx: &mut Context) {
         if let Some(first) = &*self.first_place
             && let place = self.place(cx.settings)
@@ -81,8 +81,9 @@ impl Peers {
         }
     }
 
-    /// Whether two nodes have had a place at the same time: both answer now, or both are members of
-    /// this shard that do not call it their first place. A new node may not have noticed that yet.
+    /// Whether two nodes have had `place` at the same time. Either both answer now, or both are
+    /// silent members of this shard that do not report `place` as their first place. A new node at
+    /// such a place may still report it, but replaces neither node.
     fn is_shared(&self, place: Place<'_>, cx: &Context) -> bool {
         let saved = cx.shard.saved();
         let is_member =
@@ -93,8 +94,8 @@ impl Peers {
                 > 1
     }
 
-    /// Marks a silent node as failed if another node has answered at its address. Redis never does
-    /// so. Then nobody would replace a primary that has returned with an empty volume.
+    /// Marks a silent node as failed if another node has answered at its address. Redis lacks this
+    /// rule, so Redis never replaces a primary that has returned with an empty volume.
     pub(super) fn fail_if_address_is_lost(
         &mut self,
         index: NodeIndex,

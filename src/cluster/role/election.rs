@@ -75,7 +75,7 @@ impl Role {
         }
     }
 
-    /// Returns what this node should stand for now, in a shard that has members or gets them.
+    /// The demand with which this node should stand now, in a shard that has or gets members.
     fn poll_members(&mut self, manual: bool, env: Env, cx: &mut Context) -> Option<Demand<NodeId>> {
         let demand = self.poll_pacemaker(env, cx);
         if self.is_forced() {
@@ -101,7 +101,7 @@ impl Role {
             (self.election, self.late_elections) = (None, 0);
             return None;
         };
-        // Data from a file has no known age. A rescue accepts it, since the primary has less data.
+        // Data from a file has no known age. A rescue accepts such data: the primary has even less.
         let is_loaded =
             rescue && env.copied.age_ms.is_none() && Self::has_data_of(primary, env, cx.routing);
         let is_within = |limit_ms| env.copied.age_ms.is_some_and(|age_ms| age_ms <= limit_ms);
@@ -210,7 +210,8 @@ impl Role {
         let wanted = useless && !cx.settings.replica_no_failover;
         // Slots that are on their way in or out would wait for the failed primary, too.
         let serves = Self::has_or_moves_slots(primary, cx);
-        // A winner that restarted in its former shard would leave this one without a primary.
+        // nodes.conf must name this shard. Otherwise a restart would take the winner back to its
+        // former shard, and leave this shard without a primary.
         let may_return = cx.store.has_former_shard();
         (serves && (wanted || manual) && !may_return).then_some(primary)
     }
@@ -309,8 +310,8 @@ impl Role {
         if request.is_forced { electorate.has_majority(counts) } else { electorate.elects(counts) }
     }
 
-    /// Whether the vote of `voter` counts for this candidate. One of two voters is replaced only
-    /// with its own vote.
+    /// Whether the vote of `voter` counts, by rule 2 of `leaders/records.rs`. With two voters, each
+    /// election needs both votes, so no voter is replaced without knowing it.
     fn trusts_vote(&self, voter: NodeIndex, cx: &Context) -> bool {
         !self.shard.relies_on_voters()
             || cx.routing.size() <= 2
@@ -371,7 +372,7 @@ impl Role {
         cx.peers.send(plain_links, Outgoing::from(Body::AuthRequest).in_election(epoch, flags));
     }
 
-    /// A primary that does not know of the failure yet would refuse to vote.
+    /// Sends FAIL about this node's primary. A voter that lacks this news would refuse to vote.
     fn spread_failure_of_primary(now_ms: u64, cx: &mut Context) {
         if let Some(primary) = cx.peers.nodes.my_primary()
             && primary.has_failed()
@@ -397,7 +398,7 @@ impl Role {
         }
     }
 
-    /// This survivor has voted for another node of its shard.
+    /// Call this when this node, as a survivor, has voted for another node of its shard.
     pub(crate) fn end_candidacy(&mut self) {
         self.shard.end_candidacy();
     }
@@ -422,7 +423,8 @@ impl Role {
         self.stand(Demand { quorum: None, is_forced: true }, env, cx).then(|| self.win())
     }
 
-    /// CLUSTER FAILOVER FORCE on a primary without a lease: it goes on with its own data.
+    /// CLUSTER FAILOVER FORCE on a primary without a lease. The primary continues with its own
+    /// data.
     pub(crate) fn stand_without_promises(&mut self, env: Env, cx: &mut Context) {
         self.update_position(env.copied, cx);
         let quorum = Some(self.members(cx).wanted_quorum(env.boot_ms));
@@ -430,9 +432,13 @@ impl Role {
         cx.out.mark(Todo::FAILOVER);
     }
 
-    /// Another node says that this node has won `term`, which is newer than its own. So this node
-    /// has crashed before it could write nodes.conf. No other node would replace it, so it
-    /// continues its term. A shard with members elects instead. Returns whether the term goes on.
+    /// Continues `term` after this order of events. Returns whether the term continues.
+    ///
+    /// 1. This node A wins `term`, and tells B.
+    /// 2. A crashes before nodes.conf has the term, and restarts.
+    /// 3. B names A as the primary of `term`. A works, so no election would replace A.
+    ///
+    /// A shard with members elects again instead.
     pub(crate) fn resume_term(&mut self, term: Term<NodeId>, cx: &Context) -> bool {
         let primary = cx.peers.nodes.primary_of(cx.myself()).map(|it| &cx.peers.nodes[it]);
         let is_later = |primary: &Node| primary.has_ended_by_epoch(term);

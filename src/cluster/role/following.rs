@@ -51,7 +51,7 @@ impl Role {
     }
 
     fn changed_source(&self, cx: &Context) -> Option<Source> {
-        // A term begins on the disk.
+        // The log changes its source only after nodes.conf has the new term.
         if self.has_members() && self.shard.is_dirty() {
             return None;
         }
@@ -87,9 +87,8 @@ impl Role {
         (source != self.source).then_some(source)
     }
 
-    /// The primary that this node should follow because its own has become a replica.
-    /// Two nodes that are replicas of each other stay as they are, and so do their other
-    /// replicas, until one of them takes over.
+    /// The node to follow, if this node's primary has become a replica. If two nodes are replicas
+    /// of each other, no replica moves until one of the two takes over.
     pub(crate) fn next_primary(nodes: &Nodes) -> Option<NodeIndex> {
         let primary = nodes.me().replica_of?;
         let is_mutual = |next: NodeIndex| nodes[next].replica_of == Some(primary);

@@ -76,6 +76,7 @@ impl Group<'_> {
         electorate.has_majority(|node| self.hears(node, now_ms))
     }
 
+    /// How sure this node is that `primary` still leads the group.
     pub fn standing(&self, primary: NodeIndex, now_ms: u64, boot_ms: u64) -> Standing {
         let works = if primary == self.nodes.myself() {
             self.routing.state() == State::Ok && self.role.has_lease(boot_ms)
@@ -96,7 +97,7 @@ impl Group<'_> {
     fn expects_successor(&self, primary: NodeIndex, now_ms: u64) -> bool {
         let node = &self.nodes[primary];
         if self.role.has_members() {
-            // The promise that a node takes into a new shard has its own name, and is no candidacy.
+            // A node that joins a shard promises a term with its own ID. That is not a candidacy.
             let term = self.role.shard.term();
             let promised = self.role.shard.saved().promised.filter(|&it| Some(it) > term);
             let is_other =

@@ -49,8 +49,8 @@ impl Role {
         }
     }
 
-    /// Call this when the node continues after all. A manual failover that has begun continues with
-    /// its pause, because the replica may win at any moment.
+    /// Call this when a shutdown is cancelled. A running manual failover keeps its pause, because
+    /// the replica may win at any moment.
     pub fn cancel_shutdown(&mut self) {
         self.shutdown = None;
     }
@@ -105,7 +105,8 @@ impl Role {
         if !self.electorate(cx).has_majority(|voter| answers(&cx.peers.nodes[voter])) {
             return Handover::Failed("the majority of voters does not answer");
         }
-        // The winner stops replicating before it announces itself. So only its bus link counts.
+        // The winner stops replicating before it announces the win. So the asked replica may be
+        // missing in `replicas`, and only its link on the bus counts.
         if let Some((id, asked_ms)) = asked
             && cx.peers.nodes.with_id(&id).is_some_and(answers)
         {
@@ -139,8 +140,8 @@ impl Role {
         Handover::Running
     }
 
-    /// Whether a replica is about to become a member. Until it is one, the successor may need this
-    /// node for its commits. `receivers` get the log, but the bus may not know them yet.
+    /// Whether a replica is about to become a member. Until then, the successor may need this node
+    /// for commits. `receivers` get the log, but may be missing in the table of nodes.
     fn is_adding_members(&self, receivers: &[NodeId], nodes: &Nodes) -> bool {
         let Members { current, former, .. } = self.shard.members();
         let known = nodes.replicas_of(nodes.myself()).map(|index| &nodes[index]);

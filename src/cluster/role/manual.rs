@@ -116,8 +116,8 @@ impl Role {
         self.paused_offset() == Some(PausedOffset::Final)
     }
 
-    /// The primary has begun a new term, whose mark makes the log longer. So the manual failover
-    /// needs a new offset.
+    /// Call this when the primary has begun a new term. The mark of the term makes the log longer,
+    /// so the manual failover needs a new offset.
     pub(crate) fn restart_manual_failover(&mut self) {
         match self.manual.as_mut().map(|manual| &mut manual.part) {
             Some(Part::Paused { offset, .. }) => *offset = PausedOffset::Open,
@@ -239,8 +239,8 @@ impl Role {
         *ready
     }
 
-    /// Begins a manual failover. A replica takes over itself. A primary asks the first suitable one
-    /// of `replicas`.
+    /// Begins a manual failover in a failover group (SENTINEL FAILOVER). A replica takes over
+    /// itself. A primary asks the first suitable node of `replicas`.
     pub(crate) fn fail_over_group(
         &mut self,
         replicas: &[NodeId],

@@ -14,7 +14,7 @@ use crate::shard::{Claim, Demand, LEASE_MS_MAX, Outlook, Quorum, Status, Term};
 /// A replica repeats its question for the commit point after this time.
 const ASK_AGAIN_MS: u64 = 200;
 
-/// A shard that has had no primary for this time says why.
+/// After this time without a primary, a member logs what the election waits for.
 const QUIET_MS: u64 = 2000;
 
 /// Why an acknowledged write may be lost, although `min-replicas-to-ack` is set.
@@ -75,8 +75,8 @@ impl Members<'_> {
         node.replica_of == Some(self.nodes.myself()) || me.is_replica() && node.shard == me.shard
     }
 
-    /// N for this node's shard. The directive of a primary raises N. It lowers N only after
-    /// CONFIG SET, so no failover and no restart weakens the promise.
+    /// N: the number of replicas that a commit needs in this shard. The directive of the primary
+    /// raises N. Only CONFIG SET lowers N, so no failover and no restart weakens the guarantee.
     pub fn replicas_to_ack(&self) -> usize {
         let own = self.settings.replicas_to_ack;
         if self.role.allowed_acks == Some(own) {
@@ -91,8 +91,8 @@ impl Members<'_> {
         acks < self.replicas_to_ack() && self.foreign_member().is_none() && !self.is_spare()
     }
 
-    /// Whether this node has no part in the cluster yet. It commits alone, so that `redis-cli
-    /// --cluster add-node` can give it the function libraries.
+    /// Whether this node is a spare without members and imports. A spare commits alone, so that
+    /// `redis-cli --cluster add-node` can load the function libraries.
     pub fn is_spare(&self) -> bool {
         !self.role.has_members()
             && self.routing.slots().importing().len() == 0
@@ -101,7 +101,8 @@ impl Members<'_> {
             && self.nodes.replicas_of(self.nodes.myself()).next().is_none()
     }
 
-    /// `None` if the promise of `min-replicas-to-ack` holds.
+    /// Why an acknowledged write may be lost. `None` if `min-replicas-to-ack` fully protects
+    /// writes.
     pub fn gap(&self) -> Option<Gap> {
         let votes = |&(index, node): &(NodeIndex, &Node)| {
             node.ignores_messages() && node.is_primary() && self.routing.owns_slots(index)
@@ -187,14 +188,14 @@ impl Members<'_> {
 impl Role {
     // ---- events
 
-    /// An operator has set `min-replicas-to-ack` on this node. On a primary, that may lower N.
+    /// Call this after CONFIG SET `min-replicas-to-ack`. On a primary, the new value may lower N.
     pub(crate) fn allow_fewer_acks(&mut self, cx: &mut Context) {
         self.allowed_acks = Some(cx.settings.replicas_to_ack);
         self.end_allowance();
         cx.out.mark(Todo::SHARD | Todo::FAILOVER);
     }
 
-    /// The operator's word counts once, and only until another node is the primary.
+    /// Ends the permission to lower N when N is lowered, or when this node is a replica.
     fn end_allowance(&mut self) {
         let is_met = self.allowed_acks >= Some(self.shard.members().current.wanted_acks);
         if is_met || matches!(self.kind, Kind::Replica { .. }) {
@@ -296,7 +297,7 @@ impl Role {
         let epoch = status.promised.map_or(0, |term| term.epoch);
         cx.leaders.note_epoch(Epoch(epoch));
         if let Some(grant) = &mut status.grant {
-            // This node has never asked for a lease that ends later.
+            // No correct member grants a longer lease, because this node never asks for one.
             grant.primary_until_ms = grant.primary_until_ms.min(boot_ms + LEASE_MS_MAX);
         }
         self.shard.on_status(id, &status, boot_ms);
@@ -304,11 +305,12 @@ impl Role {
         cx.out.mark(Todo::SHARD | Todo::FAILOVER);
     }
 
-    /// The sender of a status wants this node's status.
+    /// Call this when the node `to` has asked for this node's status.
     pub(crate) fn request_reply(&mut self, to: NodeId) {
         self.pacemaker.request_reply(to);
     }
 
+    /// Tells a candidate that this node is not in the candidate's shard, so that it does not wait.
     pub(crate) fn answer_as_stranger(
         &mut self,
         to: NodeIndex,
@@ -327,8 +329,8 @@ impl Role {
         out.mark(Todo::FAILOVER);
     }
 
-    /// Forgets a node that only the lists of members name. It may have gone before this node came.
-    /// Returns whether the shard has waited for it.
+    /// Forgets a member that is not in the table of nodes. The member may have failed before this
+    /// node joined. Returns whether elections have waited for that member.
     pub(crate) fn forget_unknown_member(
         &mut self,
         id: NodeId,
@@ -346,8 +348,8 @@ impl Role {
         is_awaited
     }
 
-    /// A replica needs its primary in the table until the shard has another one. But the election
-    /// must not wait for a primary that is gone for good. Returns false if the primary works, or if
+    /// CLUSTER FORGET for this replica's failed primary. Elections stop waiting for the primary,
+    /// which stays in the table until it has a successor. Returns false if the primary works, or if
     /// the shard has no members.
     pub(crate) fn give_up_failed_primary(&mut self, primary: NodeIndex, cx: &mut Context) -> bool {
         let node = &cx.peers.nodes[primary];
@@ -365,7 +367,7 @@ impl Role {
     pub(crate) fn poll_shard(&mut self, env: Env, cx: &mut Context) {
         cx.out.todo.remove(Todo::SHARD);
         let follows_other = cx.peers.nodes.my_primary().is_some_and(Node::ignores_messages);
-        // Without members, the slot table alone says who is the primary.
+        // Without members, the table of nodes names the primary, and the protocol follows.
         let has_other_role =
             cx.me().is_primary() != self.shard.is_primary() && !self.shard.is_candidate();
         if self.has_members() && follows_other {
@@ -387,8 +389,8 @@ impl Role {
         self.send_statuses(env.boot_ms, cx);
     }
 
-    /// Finds the members that will give no promise again: they run another program now, or have
-    /// returned with an empty folder and a new ID.
+    /// Finds the members that will never promise again. Such a member is foreign now, or has
+    /// returned with an empty volume and a new ID.
     fn note_departures(&mut self, cx: &Context) {
         let is_gone = |node: &&Node| node.ignores_messages() || node.replaced_by.is_some();
         let members = self.members(cx);
@@ -464,7 +466,7 @@ impl Role {
         }
     }
 
-    /// Returns what this node should stand for now, without an operator.
+    /// The demand with which this node should stand now, unless an operator decides.
     pub(super) fn poll_pacemaker(&mut self, env: Env, cx: &mut Context) -> Option<Demand<NodeId>> {
         if !self.has_members() && (cx.settings.replicas_to_ack == 0 || cx.me().is_replica()) {
             self.pacemaker.rest();
@@ -479,7 +481,7 @@ impl Role {
             let node = cx.peers.nodes.with_id(&id);
             node.is_some_and(|node| node.is_primary() || !node.is(NodeFlags::NOFAILOVER))
         };
-        // As in Redis, a node whose address another node has taken is never marked as failing.
+        // A primary whose address another node has taken may not be marked as failed yet.
         let is_heard = self.members(cx).hears_primary(env.boot_ms);
         let is_gone = |node: &Node| node.has_failed() || node.is(NodeFlags::NOADDR) && !is_heard;
         let mut pacemaker = std::mem::take(&mut self.pacemaker);

@@ -4,24 +4,21 @@
 //!
 //! A shard *has members* when `min-replicas-to-ack` is in force in it. Then "primary" has degrees:
 //!
-//! This node as a member of its shard: gives the shard protocol (`crate::shard`) its events, sends
-//! its statuses, and decides which members the shard should have.
-//!
-//!
-//! A shard *has members* when `min-replicas-to-ack` is in force in it.
-//! Then "primary" has degrees:
-//!
-//! | true on a node that | `me().
-//!is_primary()` | `is_recovering` | `leads` | `has_lease` |
+//! | true on a node that | `Node::is_primary` | `is_recovering` | `leads` | `has_lease` |
 //! |---|---|---|---|---|
 //! | owns the slots in the table, and has restarted | yes | yes | no | no |
 //! | owns them, and has given up its term | yes | no | no | no |
 //! | has won its term, and has written the mark | yes | no | yes | no |
 //! | has committed the mark, and hears from N members | yes | no | yes | yes |
 //!
-//! Without members, the first and the last two columns are the same.
+//! Without members, `is_primary`, `leads` and `has_lease` agree, and no node is recovering.
 //!
-
+//! Invariants (`Role::check`):
+//! 1. The flags of this node name exactly one role, which is the role in [`Role`].
+//! 2. A primary follows no node.
+//! 3. Only a primary pauses writes for a manual failover.
+//! 4. A recovering primary adds nothing to its log.
+//!
 //! | file | job |
 //! |---|---|
 //! | `members.rs` | which members the shard should have, and the statuses between them |
@@ -75,7 +72,7 @@ pub struct Role {
     manual: Option<ManualFailover>,
     /// Set while this node shuts down.
     shutdown: Option<Shutdown>,
-    /// The N to which an operator has told this primary to go down.
+    /// The lower `min-replicas-to-ack` that an operator has set, until the members have that value.
     allowed_acks: Option<usize>,
     /// The offset whose commit this replica has asked for, and the time of the question.
     awaited: Option<(u64, u64)>,
@@ -93,7 +90,7 @@ enum Kind {
         /// primary is asking. In ms since the Unix epoch.
         rival_until_ms: u64,
     },
-    /// A primary whose log is not its own yet, because it has not won since its start.
+    /// A primary that has won no election since its start, and so must not add to its log.
     Recovering,
     Primary(Primary),
 }
@@ -267,7 +264,7 @@ impl Role {
         Group { settings, nodes: &cx.peers.nodes, leaders: cx.leaders, routing, role: self }
     }
 
-    /// Asserts that all that is derived from the role agrees with it.
+    /// Asserts the invariants of this folder.
     pub(super) fn check(&self, nodes: &Nodes) {
         let (me, is_replica) = (nodes.me(), matches!(self.kind, Kind::Replica { .. }));
         assert!(me.is_replica() == is_replica && me.is_primary() != is_replica, "one role");
@@ -310,18 +307,19 @@ impl Role {
         }
     }
 
-    /// Makes this node a part of another shard. It forgets all that it knows about the former one.
+    /// Moves this node to another shard. The protocol forgets the members of the former shard.
     pub(super) fn enter_shard(&mut self, shard: ShardId, cx: &mut Context) {
         cx.peers.nodes.edit_me(|me| me.shard = shard);
         self.end_term();
-        // Gossip names no shard. So a new replica may learn its shard only after it has joined. Its
-        // promise still has the epoch 0 then, and no candidate counts on it.
+        // Gossip names no shard. So a new replica may learn the ID of its shard only after it has
+        // joined. The replica's promise still has the epoch 0 then, and no candidate relies on it.
         let saved = self.shard.saved();
         let is_new = saved.lists.is_empty() && saved.promised.is_some_and(|term| term.epoch == 0);
         let next = saved.for_next_shard(cx.me().id, cx.leaders.current_epoch().0);
         self.restart_protocol(if is_new { saved.clone() } else { next }, cx);
     }
 
+    /// Starts the shard protocol from `saved`, as after a restart of the process.
     pub(super) fn restart_protocol(&mut self, saved: Saved<NodeId>, cx: &mut Context) {
         let me = cx.me();
         let term = cx.leaders.term_of(me.shard);

@@ -5,6 +5,11 @@
 //! cluster-require-full-coverage, all slots must be covered, too. A primary also waits for some
 //! time after its start, and after it was in a minority (Redis: clusterUpdateState). A restarted
 //! primary may also have to win an election first.
+//!
+//! Invariants (`Routing::check`):
+//! 1. The indexes of the slot table agree with its rows.
+//! 2. This node serves only slots of its own shard.
+//! 3. No more voters answer than exist.
 
 mod describe;
 mod redirect;
@@ -135,7 +140,7 @@ impl Routing {
 
     // ---- the cluster state
 
-    /// Spares this primary the delay after its start, because no other node can have a newer state.
+    /// Lets a founder serve at once, because no other node can have a newer state.
     pub(super) fn skip_start_delay(&mut self) {
         self.first_look_ms = Some(0);
     }

@@ -1,9 +1,15 @@
-//! nodes.conf. [`Store`] decides when the file is saved, and holds back the votes that wait for a
-//! save. `nodes_conf.rs` has the text. The event loop reads and writes the file itself.
+//! Does nodes.conf have each change? Each part of the cluster counts the changes of its saved state
+//! (`changes.rs`). [`Store`] asks for a save when the sum has grown, and holds back the votes that
+//! wait for a save. `nodes_conf.rs` has the text. The event loop reads and writes the file.
 //!
 //! Redis exits if it cannot write nodes.conf. By default, this node continues to serve, because its
-//! state in memory is correct. It logs an error, tries again, and gives no votes, because it would
-//! forget them after a restart.
+//! state in memory is correct. This node logs an error and tries again. Meanwhile this node gives
+//! no votes, because a restart would forget the votes.
+//!
+//! Invariants (`Store::check`):
+//! 1. The sum of the counts never decreases.
+//! 2. The [`Additions`] other than the slot map change only together with the sum. For the lines of
+//!    the nodes, the compiler guarantees the same ([`super::Nodes::edit`]).
 
 mod changes;
 mod nodes_conf;
@@ -81,7 +87,7 @@ impl Store {
         self.retry_ms.is_some()
     }
 
-    /// Whether a restart could bring this node back into its former shard, and will for some time.
+    /// Whether nodes.conf cannot be written, and still names the former shard of this node.
     pub(super) fn has_former_shard(&self) -> bool {
         self.has_failed() && self.is_shard_unsaved
     }

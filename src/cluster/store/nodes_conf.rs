@@ -1,6 +1,4 @@
-//! nodes.conf as text, in Redis's format. It contains the cluster as this node sees it. It is
-//! written after every change that must survive a restart, and read at the start. The event loop
-//! reads and writes the file itself.
+//! The text of nodes.conf, in Redis's format: the cluster as this node sees it.
 //!
 //! Reading is stricter than in Redis, to detect damaged files: numbers have only digits, ranges are
 //! in order, and lines are complete. Every file that Redis or Valkey writes is accepted.

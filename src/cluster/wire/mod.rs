@@ -94,7 +94,7 @@ pub enum MessageKind {
     PublishShard = 10,
     /// A message between nodes of this program (`message.rs`).
     Shard = 11,
-    /// Between nodes of this program that need not know each other (`autopilot/seeds.rs`).
+    /// A greeting on a probe (`autopilot/seeds.rs`). The two nodes need not know each other.
     Greeting = 12,
     /// A message between the autopilots of two nodes.
     Autopilot = 13,
@@ -188,7 +188,7 @@ pub struct Header {
     pub state_ok: bool,
     /// Flags of this packet. `encode` sets EXTENSIONS if needed.
     pub message_flags: MessageFlags,
-    /// `None` if the sender runs another program.
+    /// `None` if the sender is foreign.
     pub extra: Option<Extra>,
 }
 
