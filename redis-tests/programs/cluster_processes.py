@@ -1,6 +1,6 @@
 """Runs a cluster of three primaries with their replicas, and sends commands to its nodes.
 
-Used by failover_time.py, which needs redis-cli. Other programs use only the functions.
+The class needs redis-cli. Some programs use only the functions.
 """
 
 import pathlib
@@ -62,6 +62,7 @@ class Cluster:
         self.program = program
         self.timeout_ms = timeout_ms
         self.options = options
+        self.replicas = replicas
         self.directory = pathlib.Path(tempfile.mkdtemp(prefix="cluster."))
         self.ports = free_ports(SHARDS * (1 + replicas))
         self.processes = {}
@@ -93,7 +94,7 @@ class Cluster:
         self.processes[port].wait()
 
     def is_whole(self):
-        """Whether all nodes work, and each of the three primaries has a replica."""
+        """Whether all nodes work, and each of the three primaries has its replica."""
         for port in self.ports:
             info = ask(port, "CLUSTER", "INFO")
             nodes = ask(port, "CLUSTER", "NODES")
@@ -103,7 +104,7 @@ class Cluster:
                 return False
             state = ask(port, "INFO", "replication")
             if "master_link_status:down" in state or "connected_slaves:0" in state and (
-                    "role:master" in state):
+                    "role:master" in state and self.replicas > 0):
                 return False
         return True
 

@@ -31,17 +31,11 @@ proc repair_now {tag setup {options {}}} {
 # Returns the output of `fix`. Its exit code is not used, because `fix` also counts repaired slots
 # as errors. The tests run `check` instead. `fix` asks about uncovered slots even with
 # --cluster-yes.
-proc run_fix {node args} { run_fix_again 0 $node {*}$args }
-
-proc run_fix_again {tries node args} {
+proc run_fix {node args} {
     catch {
         exec env TERM=dumb timeout 120 redis-cli --cluster fix [$node address] --cluster-yes \
             {*}$args << "yes\nyes\nyes\n" 2>@1
     } output
-    # redis-cli gives up if a node learns of the new owner between two of its commands.
-    if {[string match "*ERR Slot * is already unassigned*" $output] && [incr tries] < 3} {
-        return [run_fix_again $tries $node {*}$args]
-    }
     return $output
 }
 
@@ -141,6 +135,16 @@ with_cluster 3 {cluster-node-timeout 2000} {
         open_both $slot $source $target
         move_keys $slot $source $target 35
         $source CLUSTER SETSLOT $slot STABLE
+    }
+
+    repair "the tool was stopped after it had chosen a new owner" {
+        open_both $slot $source $target
+        move_keys $slot $source $target 35
+        $source CLUSTER SETSLOT $slot STABLE
+        foreach command [list MULTI "CLUSTER DELSLOTS $slot" "CLUSTER ADDSLOTS $slot" EXEC] {
+            $target {*}$command
+        }
+        wait_for "the former owner to keep its keys" {[llength [open_slots $source]] == 1}
     }
 
     repair "keys on both sides with equal values" {

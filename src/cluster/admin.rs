@@ -145,7 +145,6 @@ impl From<Refusal> for AdminError {
         let slot = Slot(slot);
         match reason {
             Reason::NotPrimary => AdminError::NoTerm,
-            Reason::Assigned => AdminError::SlotBusy(slot),
             Reason::Unassigned => AdminError::SlotUnassigned(slot),
             Reason::NotOwner => AdminError::NotOwner(slot),
             Reason::AlreadyOwner => AdminError::OwnerAlready(slot),
@@ -234,14 +233,7 @@ impl Cluster {
         if self.me().is_replica() {
             return Err(AdminError::AddSlotsOnReplica);
         }
-        self.force_slots(&slots, env)
-    }
-
-    /// Takes slots without the consent of their owner.
-    pub(super) fn force_slots(&mut self, slots: &SlotSet, env: Env<'_>) -> Result<(), AdminError> {
-        let slots = to_slots(slots);
-        self.execute(Command::SetStable, &slots, env)?;
-        Ok(self.execute(Command::SetNode(self.me().shard), &slots, env)?)
+        Ok(self.execute(Command::AddSlots, &to_slots(&slots), env)?)
     }
 
     /// Makes this node forget the owners of slots (DELSLOTS, DELSLOTSRANGE). For `ranges`, see
@@ -255,18 +247,7 @@ impl Cluster {
             let owned = self.routing.slots().owner(slot).is_some();
             if owned { Ok(()) } else { Err(AdminError::SlotUnassigned(slot)) }
         })?;
-        // `redis-cli --cluster fix` may give such a slot to another node, and then moves the keys
-        // there. A force spares the keys only if their slot is open.
-        let has_keys =
-            |&slot: &Slot| self.routing.slots().is_stable(slot) && env.keys.keys_in_slot(slot) > 0;
-        let with_keys = to_slots(&slots.iter().filter(has_keys).collect());
-        let shard = self.me().shard;
-        self.follow_role(env);
-        self.with_slot_map(env, |states, cx| {
-            states.execute(Command::SetMigrating(shard), &with_keys, cx)?;
-            states.execute(Command::DelSlots, &to_slots(&slots), cx)
-        })?;
-        Ok(())
+        Ok(self.execute(Command::DelSlots, &to_slots(&slots), env)?)
     }
 
     /// Removes this node as the owner of all its slots (FLUSHSLOTS).
@@ -317,7 +298,7 @@ impl Cluster {
         };
         match self.execute(command, &span_of(slot).into(), env) {
             // After DELSLOTS, the map names this shard until the force of the new owner arrives.
-            Err(Refusal { reason: Reason::AlreadyOwner | Reason::HasKeys, .. }) if !is_mine => {
+            Err(Refusal { reason: Reason::AlreadyOwner, .. }) if !is_mine => {
                 return Err(AdminError::Unsettled(slot));
             }
             result => result?,
@@ -347,10 +328,11 @@ impl Cluster {
         }
         if is_importing {
             log::info!("configEpoch updated after importing slot {}", slot.0);
-            self.bump_epoch();
-            self.mark(Todo::ANNOUNCE);
+            if self.bump_epoch() {
+                self.mark(Todo::ANNOUNCE);
+            }
             if may_force && !self.role.has_members() {
-                self.execute(Command::SetStable, &slots, env)?;
+                return Ok(self.execute(Command::Force, &slots, env)?);
             }
         }
         match self.execute(Command::SetNode(shard), &slots, env) {
@@ -394,7 +376,8 @@ impl Cluster {
         if self.slot_states.all(slots, is_ready) && self.may_move_slots(env) {
             log::warn!("Taking {} slots whose owner is lost.", slots.len());
             self.bump_epoch();
-            self.force_slots(slots, env).expect("the slots have no migration and no stale keys");
+            let forced = self.execute(Command::Force, &to_slots(slots), env);
+            forced.expect("the slots have no migration and no stale keys");
             self.mark(Todo::ANNOUNCE);
         }
     }

@@ -22,8 +22,7 @@ use crate::cluster::slot_states::to_slots;
 use crate::cluster::{
     Cluster, Env, Import, Leaving, MigrationId, NodeIndex, ShardId, SlotSet, Todo,
 };
-use crate::slot_map::{Command, Keys};
-use crate::slot_map::{Gossip, Reason};
+use crate::slot_map::{Command, Gossip, Keys, Reason};
 
 /// What the source sends on the connection of the migration when its give is committed.
 #[derive(Serialize, Deserialize)]
@@ -56,24 +55,12 @@ impl Cluster {
         {
             return None;
         }
-        let (map, records) =
-            (self.slot_states.map().gossip(&slots), self.leaders.records_for(&Known::default()));
+        let map = self.slot_states.map().gossip(&slots);
+        let records = self.leaders.records_for(&Known::default());
         Some(format::encode(&Give { map, records }))
     }
 
     // ---- the target
-
-    /// Learns the result of [`super::Moves::map_for_target`]. Returns false if the text is invalid.
-    pub fn on_map_of_source(&mut self, text: &[u8], now_ms: u64) -> bool {
-        match format::decode_within(text, Bounds::at(now_ms)) {
-            Ok((map, _)) if self.slot_states.is_possible_map(&map) => {
-                self.slot_states.on_gossip(&map)
-            }
-            _ => return false,
-        }
-        self.update_slots();
-        true
-    }
 
     /// Hides slots for the keys that will arrive. Returns false while the slots have older keys, or
     /// while this shard keeps a copy of one.
@@ -171,7 +158,8 @@ impl Cluster {
     /// one follow in a heartbeat.
     pub fn on_import_end(&mut self, id: MigrationId, is_taken: bool) {
         let import = self.slot_states.imports().iter().find(|import| import.id == id).cloned();
-        if let Some(import) = import.filter(|it| is_taken && !it.slots.is_empty())
+        if let Some(import) = import
+            && is_taken
             && self.slot_states.led_term().is_none()
         {
             self.slot_states.relabel(&import.slots, Keys::Unstamped);
@@ -217,7 +205,6 @@ impl Cluster {
         }
         let entries =
             queued.into_iter().chain(self.slot_states.take_entries().into_iter().map(Entry::Slots));
-
         // The next turn learns where the entries end.
         self.mark(Todo::SLOTS);
         entries.map(|entry| entry.to_text(self.me().shard)).collect()

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::cluster::leaders::Known;
-use crate::cluster::routing::Row;
+use crate::cluster::routing::{Open, Row};
 use crate::cluster::slot_states::{span_of, to_set, to_slots};
 use crate::cluster::wire::message::Message;
 use crate::cluster::{
@@ -12,8 +12,10 @@ use crate::cluster::{
     SlotKeys, SlotSet, SlotStates, Todo, Urgency,
 };
 use crate::keyspace::{Slot, all_slots};
-use crate::slot_map::{self, Context, Gossip, Question, Questions, Refusal, Route, Status};
-use crate::slot_map::{Command, End, Keys, Kind, Ranges, Slots, Span};
+use crate::slot_map::{
+    self, Command, Context, End, Gossip, Keys, Kind, Question, Questions, Ranges, Refusal, Route,
+    Slots, Span, Status,
+};
 
 /// A node sends its whole map at most this often between two cron runs. After many failovers at
 /// once, most heartbeats show another map.
@@ -28,7 +30,6 @@ pub(super) struct Ownership {
     pub is_loaded: bool,
     /// Whether the node has been a replica or has led since its start.
     pub has_had_role: bool,
-
     /// The whole maps that were sent since the last cron run.
     sent_maps: u32,
     /// The shard that has got the last slots of this shard. This node joins it.
@@ -76,12 +77,10 @@ impl Cluster {
         call: impl FnOnce(&mut SlotStates, &Context<'_, ShardId>) -> R,
     ) -> R {
         self.update_slots();
-        let (config_epoch, max_epoch) =
-            (self.me().config_epoch.0, self.leaders.max_epoch(&self.peers.nodes).0);
-        let (peers, is_group) = (
-            self.slot_states.peer_shards(env.boot_ms, &self.leaders, &self.peers.nodes),
-            self.settings.is_group(),
-        );
+        let config_epoch = self.me().config_epoch.0;
+        let max_epoch = self.leaders.max_epoch(self.nodes()).0;
+        let peers = self.slot_states.peer_shards(env.boot_ms, &self.leaders, self.nodes());
+        let is_group = self.settings.is_group();
         let has_lease = self.role.has_lease(env.boot_ms) && self.may_write_versions();
         let is_cluster_up = self.routing.size() > 0 && self.electorate().reaches_majority();
         let leaving = &self.leaving;
@@ -143,9 +142,6 @@ impl Cluster {
         self.on_new_rows(&changed, &statuses);
 
         self.mark(Todo::SLOTS);
-        if changes.must_save {
-            self.slot_states.change_count.note(Urgency::Sync);
-        }
         if changes.has_gained && self.bump_epoch() {
             self.mark(Todo::ANNOUNCE);
         }
@@ -167,22 +163,15 @@ impl Cluster {
         for (shard, end) in ends {
             self.slot_states.on_shard_end(shard, end);
         }
-        self.slot_states.revive(|shard| self.leaders.primary(shard).is_some());
-
+        self.slot_states.on_new_leaders(|shard| self.leaders.primary(shard).is_some());
         true
     }
 
     fn on_new_rows(&mut self, rows: &Ranges<(Row, Row)>, statuses: &Ranges<Status<ShardId>>) {
         let mut lost = Vec::new();
         for (span, &(old, new), status) in rows.zip(statuses) {
-            self.slot_states.change_count.note(Urgency::Write);
+            self.count_row_change(old, new);
             self.mark(Todo::UPDATE_STATE);
-            // After a power failure, only nodes.conf may show that two nodes have keys of a slot.
-            if old.open != new.open
-                && matches!(new.open, Some(super::routing::Open::MigratingTo(_)))
-            {
-                self.slot_states.change_count.note(Urgency::Sync);
-            }
             let is_mine = new.owner == Some(self.myself());
             self.ownership.has_new_give |= is_mine && !new.is_served || old.is_served && !is_mine;
             // Subscribers may be connected to the owner of the slot or to its replicas.
@@ -198,8 +187,27 @@ impl Cluster {
                 lost.push((span, owner, is_forced(status)));
             }
         }
-        // A primary with its first slots becomes a target for replica migration (Redis:
-        // clusterAddSlot).
+        self.mark_first_owners(rows);
+        self.choose_heir(&lost);
+    }
+
+    /// nodes.conf shows the rows, but a start derives them from the map. The exception is an open
+    /// slot of a primary without members, whose data files may be old.
+    fn count_row_change(&mut self, old: Row, new: Row) {
+        let is_read_back = self.me().is_primary() && !self.role.has_members();
+        let urgency = match new.open {
+            _ if !self.ownership.is_loaded => Urgency::Write,
+            _ if !is_read_back || old.open == new.open || old.owner != new.owner => Urgency::Later,
+            // After a power failure, only nodes.conf may show that two nodes have keys of a slot.
+            Some(Open::MigratingTo(_)) => Urgency::Sync,
+            Some(Open::ImportingFrom(_)) | None => Urgency::Write,
+        };
+        self.slot_states.change_count.note(urgency);
+    }
+
+    /// A primary with its first slots becomes a target for replica migration (Redis:
+    /// clusterAddSlot).
+    fn mark_first_owners(&mut self, rows: &Ranges<(Row, Row)>) {
         let mut gained: BTreeMap<NodeIndex, usize> = BTreeMap::new();
         for (span, (old, new)) in rows.iter() {
             if let Some(owner) = new.owner.filter(|&it| Some(it) != old.owner) {
@@ -212,7 +220,6 @@ impl Cluster {
                 self.peers.nodes.set_flags(owner, NodeFlags::MIGRATE_TO, true);
             }
         }
-        self.choose_heir(&lost);
     }
 
     /// `lost` has the slots that have just left this shard, their owner, and whether it has forced
@@ -366,20 +373,21 @@ impl Cluster {
     pub(super) fn on_map_digest(&mut self, sender: NodeIndex, digest: u64) {
         self.peers.nodes[sender].map_digest = Some(digest);
         self.update_slots();
-        if digest != self.slot_states.map_digest(&self.leaders, &self.peers.nodes)
-            && self.ownership.sent_maps < MAPS_PER_TICK_MAX
-        {
+        let own = self.slot_states.map_digest(&self.leaders, &self.peers.nodes);
+        if digest != own && self.ownership.sent_maps < MAPS_PER_TICK_MAX {
             self.ownership.sent_maps += 1;
-            self.peers.send_message(
-                sender,
-                &self.slot_states.map_message(true, &self.leaders, &self.peers.nodes),
-            );
+            self.send_map(sender, true);
         }
     }
 
+    fn send_map(&mut self, to: NodeIndex, wants_reply: bool) {
+        let message = self.slot_states.map_message(wants_reply, &self.leaders, self.nodes());
+        self.peers.send_message(to, &message);
+    }
+
     fn announce_versions(&mut self, slots: &Slots) {
-        let (map, ended) =
-            (self.slot_states.shared_map(slots, &self.leaders, &self.peers.nodes), BTreeMap::new());
+        let map = self.slot_states.shared_map(slots, &self.leaders, self.nodes());
+        let ended = BTreeMap::new();
         let packet = self.peers.packet_of(&Message::Map { map, ended, wants_reply: false });
         self.peers.send(self.peers.links_to(|node| node.has_slot_map()), packet);
         if self.leaders.is_mixed() {
@@ -401,10 +409,7 @@ impl Cluster {
         if wants_reply
             && self.slot_states.shared_map(&Slots::all(), &self.leaders, &self.peers.nodes) != *map
         {
-            self.peers.send_message(
-                from,
-                &self.slot_states.map_message(false, &self.leaders, &self.peers.nodes),
-            );
+            self.send_map(from, false);
         }
     }
 

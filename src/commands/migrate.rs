@@ -151,8 +151,6 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
             let target = it.moves().target_at(keys[0].slot(), ctx.args.at(1), port)?;
             Some(it.peers.identity_check(target, &it.settings))
         }),
-        slot_map: cluster
-            .and_then(|it| it.moves().map_for_target(keys[0].slot(), it.role.has_members())),
         target: Destination { host: ctx.args.at(1).to_vec(), port, source, tls },
         timeout: Duration::from_millis(timeout_ms as u64),
         login: login.as_deref(),

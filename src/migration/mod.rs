@@ -30,8 +30,6 @@ pub struct Order<'a> {
     pub target: Destination,
     /// The check that precedes the keys, if the target must be a certain node.
     pub identity: Option<IdentityCheck>,
-    /// The versions of the slot, if the target must learn them before it gets the keys.
-    pub slot_map: Option<Vec<u8>>,
     /// The longest time without progress.
     pub timeout: Duration,
     /// Arguments of AUTH, if the target needs it.

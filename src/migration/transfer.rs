@@ -28,8 +28,6 @@ enum Asked {
     /// AUTH or SELECT. If this request fails, the target restores the next keys as the wrong user
     /// or in the wrong database.
     Preface,
-    /// [`Order::slot_map`]. The user may lack the right for it, so its reply is ignored.
-    SlotMap,
     /// RESTORE of the key with this index.
     Key(usize),
 }
@@ -90,9 +88,6 @@ impl Transfer<'_> {
         if let Some(login) = order.login {
             self.ask(&[&[&b"AUTH"[..]], login].concat(), Asked::Preface);
         }
-        if let Some(map) = &order.slot_map {
-            self.ask(&[b"CLUSTER", b"SYNCSLOTS", b"MAP", map], Asked::SlotMap);
-        }
         if selected != Some(order.db) {
             self.ask(&[b"SELECT", order.db.to_string().as_bytes()], Asked::Preface);
         }
@@ -140,7 +135,7 @@ impl Transfer<'_> {
         loop {
             let waits = match self.unanswered.back() {
                 Some((_, Asked::Identity)) => true,
-                Some((_, Asked::Preface | Asked::SlotMap)) => awaits_preface,
+                Some((_, Asked::Preface)) => awaits_preface,
                 Some((_, Asked::Key(_))) | None => false,
             };
             while !waits
@@ -201,7 +196,7 @@ impl Transfer<'_> {
                 (b"+OK", Asked::Key(key)) if !self.has_preface_failed => {
                     self.outcome.taken.push(key)
                 }
-                (b"+OK", _) | ([b'-', ..], Asked::SlotMap) => {}
+                (b"+OK", _) => {}
                 ([b'-', words @ ..], asked) => {
                     if asked == Asked::Preface {
                         (self.has_preface_failed, self.unqueued) = (true, 0..0);

@@ -12,8 +12,12 @@ pub enum Command<Id> {
     Import(Id),
     /// The target forces the slots of an import, because the foreign source has told it to.
     TakeFromForeign,
-    /// ADDSLOTS forces slots that this node shows without an owner.
+    /// ADDSLOTS closes and forces slots. For a slot with keys here, the force is a merge. The caller
+    /// checks that this node shows no owner.
     AddSlots,
+    /// Closes and forces slots: those of a lost shard, and an imported slot in a shard without
+    /// members, as SETSLOT NODE does in Redis.
+    Force,
     /// DELSLOTS, or FLUSHSLOTS for the own slots. Only this node shows them without an owner.
     DelSlots,
     /// SETSLOT MIGRATING.
@@ -41,8 +45,6 @@ pub struct Refusal {
 pub enum Reason {
     /// This node is a replica.
     NotPrimary,
-    /// The slot has an owner.
-    Assigned,
     /// The slot has no owner.
     Unassigned,
     /// This shard does not own the slot.

@@ -25,6 +25,9 @@ pub struct Version<Id> {
     pub owner: Id,
     /// Whether the owner has the keys yet.
     pub kind: Kind<Id>,
+    /// The `forces` of the last merge in this history, or 0.
+    #[serde(deserialize_with = "bounds::epoch")]
+    pub merged: u64,
 }
 
 /// What a [`Version`] says about its owner.
@@ -45,13 +48,19 @@ pub enum Kind<Id> {
 impl<Id: Copy> Version<Id> {
     /// A version without a history.
     pub fn first(config_epoch: u64, owner: Id, kind: Kind<Id>) -> Self {
-        Version { forces: config_epoch, epoch: 0, count: 0, owner, kind }
+        Version { forces: config_epoch, epoch: 0, count: 0, owner, kind, merged: 0 }
     }
 
     /// The version after this one, written in `term`.
     pub(super) fn next(&self, term: u64, owner: Id, kind: Kind<Id>) -> Self {
         let (epoch, count) = (self.epoch.max(term), self.count.saturating_add(1));
-        Version { forces: self.forces, epoch, count, owner, kind }
+        Version { epoch, count, owner, kind, ..*self }
+    }
+
+    /// Whether a merge may lie between this stamp and `other`, in either history. Two merges that
+    /// did not know of each other may have the same number.
+    pub(super) fn is_split_from(&self, other: &Self) -> bool {
+        self.merged != other.merged || self.merged > 0 && self.merged == self.forces
     }
 
     /// The shard that keeps a copy until the take, if this version is a give.
@@ -126,6 +135,8 @@ pub enum Keys<Id> {
         stamp: Version<Id>,
         /// The target, while the keys leave one by one.
         migrating_to: Option<Id>,
+        /// Whether a move has brought all these keys to another shard.
+        is_moved: bool,
     },
 }
 
@@ -263,6 +274,8 @@ pub enum Answer<Id> {
     },
     /// To [`Question::Release`].
     Delete,
+    /// To [`Question::Release`]: the owner migrates the slot to the asker, so it may lack keys.
+    Split,
     /// To [`Question::Demand`]: keys are left, or the slot is moving to a third shard.
     Refused,
 }

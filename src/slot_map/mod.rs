@@ -12,6 +12,7 @@
 //! | give | A version that says: this shard is to have the slot. Nobody serves the slot yet. |
 //! | take | A version that says: this shard has the keys, and serves them. |
 //! | force | A take without the consent of the owner. |
+//! | merge | A force by ADDSLOTS on a node that has keys of the slot. Others may have the rest. |
 //! | keeper | The source of a move. It keeps its keys, hidden, until the owner releases them. |
 //! | stamp | The take under which a shard last served its keys. It shows which copy is newer. |
 //! | search | An owner without the keys asks all shards for their stamps. |
@@ -30,7 +31,8 @@
 //!
 //! 1. **Map.** The greater version wins, so the version of a slot never falls on a node. A version
 //!    travels with the terms that its sender knows. So a replaced primary steps down before it can
-//!    build on a version of its successor.
+//!    build on a version of its successor. A node saves its own versions before it sends them. A
+//!    restart may lose the versions that the node has only heard.
 //! 2. **Versions.** Only the owner's primary writes the next version, with an epoch that is at
 //!    least its term. The version goes into the log, and enters the map when it is committed. A
 //!    primary obeys the newer of log and map. Invariants 9 to 11 name the other writers.
@@ -45,7 +47,7 @@
 //!    cluster is up, the search skips unavailable shards, but never the keeper or the source of an
 //!    open import. If the newest stamp is elsewhere and has keys, the owner gives the slot there.
 //!    Otherwise the owner takes. If that stamp is elsewhere, the owner first deletes its own
-//!    stamped keys.
+//!    copy, unless that copy has never moved.
 //! 7. **Deletion.** A shard with a stamp for the slot of another shard keeps asking the owner. A
 //!    serving owner gives the slot to a stamp that is newer than its own, and otherwise answers
 //!    "delete". Only invariants 6, 7 and 11 delete stamped keys, and none deletes importing keys.
@@ -56,10 +58,11 @@
 //!    names a dissolved shard, its last primary gives the slot to its new shard. If the owner is
 //!    forgotten, each shard with a stamp searches, and skips nobody.
 //! 10. **Operators.** A force has more [`Version::forces`] than the version before it, so it beats
-//!     all elections and moves of the former owner. If the slot is open there, the keys become
-//!     importing instead of being deleted. A [`View`] stays on its node, and ends with the next
-//!     version or with a heartbeat of the owner. FLUSHALL spares the copy of a keeper until
-//!     the keeper knows of the take.
+//!     all elections and moves of the former owner. As in Redis, the former owner deletes its
+//!     keys. But a slot is *split* if it is open, or if a merge lies between copy and owner. Keys
+//!     of a split slot that have never moved become importing instead. A [`View`] stays on its
+//!     node, and ends with the next version or with a heartbeat of the owner. FLUSHALL spares the
+//!     copy of a keeper until the keeper knows of the take.
 //! 11. **Foreign nodes.** The claim of a primary of Redis or Valkey is a version whose `forces` is
 //!     the config epoch. It releases all copies. While a primary knows a foreign node, it claims
 //!     only takes whose `forces` is its own config epoch, and raises the smaller of the two
@@ -71,8 +74,6 @@
 //! - The caller obeys each [`Output`] before the next call.
 //! - With members, a reply to a client waits for the commit of all earlier entries. A slot is
 //!   routed here as soon as its take is in the log.
-//! - MIGRATE sends the [gossip](SlotMap::gossip) of its slot ahead of the keys. Otherwise the
-//!   target could stamp these keys under the give of a replaced primary, and then delete them.
 //! - The current epoch is at least each term, `epoch` and `forces` in the map. So a new term is
 //!   greater than all of them.
 //! - The caller reports the [end](SlotMap::set_end) of each shard that the map names, even to a
@@ -152,9 +153,8 @@ pub enum Peer {
 /// What the caller must do after a call, in the order of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Output<Id> {
-    /// Write [`SlotMap::saved`] to nodes.conf. No gossip, question or answer may leave the node
-    /// until the file is synced.
-    pub must_save: bool,
+    /// Write [`SlotMap::saved`] to nodes.conf.
+    pub save: Save,
     /// Append these entries before any further change of keys. Hand each to
     /// [`SlotMap::on_commit`] later.
     pub entries: Vec<Entry<Id>>,
@@ -166,10 +166,22 @@ pub struct Output<Id> {
     pub changed: Slots,
 }
 
+/// How soon nodes.conf needs a change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub enum Save {
+    /// Nothing has changed.
+    #[default]
+    No,
+    /// A restart may undo the change. The node then hears the versions again.
+    Later,
+    /// No gossip, question or answer may leave the node until the file is synced.
+    Now,
+}
+
 impl<Id> Default for Output<Id> {
     fn default() -> Self {
         let (announced, changed) = Default::default();
-        Output { must_save: false, entries: Vec::new(), announced, changed }
+        Output { save: Save::No, entries: Vec::new(), announced, changed }
     }
 }
 
@@ -204,7 +216,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         let mut map = SlotMap { me, role: Role::Replica, terms, ended, slots, output };
         map.update(&saved.map.versions, |slot, &version| slot.known = Some(version));
         map.update(&saved.views, |slot, &view| slot.view = Some(view));
-        map.output.must_save = false;
+        map.output.save = Save::No;
         map
     }
 
@@ -271,7 +283,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// The slots whose keys the primary deletes at its own pace. Then call
     /// [`SlotMap::on_trimmed`].
     pub fn discarded(&self) -> Slots {
-        self.slots.select(|slot| slot.record.keys == Keys::Discarded && !slot.is_arriving())
+        self.slots.select(Slot::is_discarded)
     }
 
     /// The slots whose keys are another shard's data. Expiry and eviction spare them. So does
@@ -337,7 +349,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
 
     /// The primary has deleted all keys of some [discarded](SlotMap::discarded) slots.
     pub fn on_trimmed(&mut self, slots: &Slots, cx: &Context<'_, Id>) {
-        let trimmed = slots.within(&self.discarded());
+        let trimmed = self.slots.within(slots).select(Slot::is_discarded);
         self.decide(&trimmed, cx, |it, ()| it.slot.record.keys = Keys::Unstamped);
     }
 
@@ -392,7 +404,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
             Some(end) => self.ended.insert(shard, end),
             None => self.ended.remove(&shard),
         };
-        (self.output.must_save, self.output.changed) = (true, Slots::all());
+        (self.output.save, self.output.changed) = (Save::Now, Slots::all());
     }
 
     // ---- gossip and heartbeats
@@ -406,7 +418,13 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// Learns the newer terms and versions in the map of another node.
     pub fn on_gossip(&mut self, gossip: &Gossip<Id>) {
         self.learn_terms(&gossip.terms);
-        self.update(&gossip.versions, |slot, &version| slot.learn(version));
+        self.learn(&gossip.versions);
+    }
+
+    fn learn(&mut self, versions: &Ranges<Version<Id>>) {
+        let newer = versions.zip(&self.slots).filter(|&(_, &new, slot)| Some(new) > slot.known);
+        let newer: Ranges<_> = newer.map(|(span, &new, _)| (span, new)).collect();
+        self.update(&newer, |slot, &version| slot.learn(version));
     }
 
     /// Learns the newer ones of some terms.
@@ -414,7 +432,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         for (&shard, &term) in &terms.0 {
             if term > self.terms.of(shard) {
                 self.terms.0.insert(shard, term);
-                self.output.must_save = true;
+                self.output.save = Save::Now;
                 // A replaced primary must not build on the versions of its successor.
                 if shard == self.me {
                     self.step_down();
@@ -583,6 +601,9 @@ impl<Id: Copy + Ord> SlotMap<Id> {
             self.check_rule(slots, cx, |it| it.execute(command))?;
             self.decide(slots, cx, |it, ()| it.execute(command));
         }
+        if command == Command::DelSlots {
+            self.output.save = Save::Now;
+        }
         Ok(())
     }
 
@@ -670,11 +691,17 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// Puts versions that this node has made into the map.
     fn announce(&mut self, versions: &Ranges<Version<Id>>) {
         for (span, &version, slot) in versions.zip(&self.slots) {
-            if Some(version) > slot.known {
+            if Some(version) <= slot.known {
+                continue;
+            }
+            self.output.save = Save::Now;
+            // Only heartbeats spread a merge, as in Redis. `redis-cli --cluster fix` gives up if
+            // a node learns of the new owner between two of its commands.
+            if slot.known.is_none_or(|known| known.merged == version.merged) {
                 self.output.announced.set(span, ());
             }
         }
-        self.update(versions, |slot, &version| slot.learn(version));
+        self.learn(versions);
     }
 
     /// Each change of a slot passes here, so no rule can forget to save or to report it.
@@ -684,7 +711,9 @@ impl<Id: Copy + Ord> SlotMap<Id> {
             let mut new = old.clone();
             change(&mut new, item);
             assert!(new.known >= old.known, "the version of a slot never falls");
-            self.output.must_save |= new.known != old.known || new.view != old.view;
+            if new.known != old.known || new.view != old.view {
+                self.output.save = self.output.save.max(Save::Later);
+            }
             if new.differs_for_caller(old) {
                 self.output.changed.set(span, ());
             }

@@ -9,6 +9,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// The number of hash slots.
 pub const SLOTS: u16 = 16_384;
 
+/// [`Ranges::set_all`] sets up to this many ranges one by one.
+const FEW_RANGES: usize = 4;
+
 /// One or more consecutive slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Span {
@@ -182,15 +185,21 @@ impl<T: Clone + PartialEq> Ranges<T> {
 
     /// Takes over all values of `other`.
     pub fn set_all(&mut self, other: &Ranges<T>) {
-        // One change moves the ranges behind it. So many changes are merged in one pass.
-        if let [(span, value)] = &other.0[..] {
-            self.set(*span, value.clone());
-        } else if !other.is_empty() {
-            let kept = self.within(&other.complement());
-            let mut all = [kept.0, other.0.clone()].concat();
-            all.sort_by_key(|(span, _)| span.first);
-            *self = all.into_iter().collect();
+        // Each call of `set` moves the ranges behind it. So many changes are merged in one pass.
+        if other.0.len() <= FEW_RANGES {
+            return other.iter().for_each(|(span, value)| self.set(span, value.clone()));
         }
+        let gaps = other.complement();
+        let mut merged = Ranges(Vec::with_capacity(self.0.len().max(other.0.len())));
+        let mut new = other.iter().peekable();
+        for (kept, (), value) in gaps.zip(self) {
+            while let Some((span, value)) = new.next_if(|(span, _)| span.first < kept.first) {
+                merged.push(span, value.clone());
+            }
+            merged.push(kept, value.clone());
+        }
+        new.for_each(|(span, value)| merged.push(span, value.clone()));
+        *self = merged;
     }
 
     /// The values of `slots` alone.

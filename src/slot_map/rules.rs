@@ -26,7 +26,7 @@ enum Duty {
     Renew,
     Search,
     AskOwner,
-    /// Give up the copy, because a foreign primary serves the slot.
+    /// Give up the copy without a question: the owner is foreign, or no key is deleted.
     Release,
 }
 
@@ -57,11 +57,21 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     // ---- writing versions
 
     fn next(&self, owner: Id, kind: Kind<Id>) -> Version<Id> {
-        self.newest().next(self.term(), owner, kind)
+        let next = self.newest().next(self.term(), owner, kind);
+        // A merge may lose against another force, and then get the slot back with its stamp.
+        let merged = self.slot.record.stamp().map_or(0, |stamp| stamp.merged);
+        Version { merged: next.merged.max(merged), ..next }
     }
 
     fn give(&mut self, to: Id, keeper: Option<Id>) {
         self.slot.write(self.next(to, Kind::Give { keeper }), self.slot.record.keys);
+    }
+
+    /// Ends a move. The target has all keys, and this shard becomes the keeper (invariant 5).
+    fn end_move(&mut self, to: Id) {
+        let stamp = self.slot.record.stamp().expect("only a served slot moves");
+        self.slot.record.keys = Keys::Stamped { stamp, migrating_to: None, is_moved: true };
+        self.give(to, Some(self.me));
     }
 
     fn take(&mut self) {
@@ -71,16 +81,17 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     fn write_take(&mut self, take: Version<Id>) {
         // A migrating copy may lack keys. It must not look newer than the target's later take.
         let is_partial = self.slot.record.migrating_to().is_some();
-        let whole = Keys::Stamped { stamp: take, migrating_to: None };
+        let whole = Keys::Stamped { stamp: take, migrating_to: None, is_moved: false };
         self.slot.write(take, if is_partial { self.slot.record.keys } else { whole });
     }
 
     /// Takes the slot without the consent of its owner (invariant 10).
-    fn force(&mut self) {
+    fn force(&mut self, is_merge: bool) {
         let take = match self.slot.newest() {
             Some(newest) => {
                 let forces = newest.forces.max(self.cx.others_epoch).saturating_add(1);
-                Version { forces, ..self.next(self.me, Kind::Take) }
+                let next = self.next(self.me, Kind::Take);
+                Version { forces, merged: if is_merge { forces } else { next.merged }, ..next }
             }
             None => {
                 let first = Version::first(self.cx.config_epoch, self.me, Kind::Take);
@@ -89,7 +100,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         };
         // Even a migrating copy gets the stamp. Otherwise a newer copy could undo the force.
         let migrating_to = self.slot.record.migrating_to();
-        self.slot.write(take, Keys::Stamped { stamp: take, migrating_to });
+        self.slot.write(take, Keys::Stamped { stamp: take, migrating_to, is_moved: false });
     }
 
     /// Logs the version, too. Otherwise a successor could obey an older version without the keys.
@@ -122,7 +133,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
             None
         } else if self.is_forgotten(newest.owner) {
             Some(Duty::Search)
-        } else if newest.kind == Kind::Claim {
+        } else if newest.kind == Kind::Claim || self.is_split() {
             Some(Duty::Release)
         } else if self.slot.view == Some(View::Unclaimed) && self.has_keys {
             // A foreign replica has replaced the owner's primary, and will never take the slot. An
@@ -138,7 +149,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
             Some(Duty::Serve) => self.serve(),
             Some(Duty::Renew) => self.give(self.me, self.newest().keeper()),
             Some(Duty::Search) if !self.awaits_answers() => self.end_search(),
-            Some(Duty::AskOwner) if self.may_delete() => self.release(),
+            Some(Duty::AskOwner) if self.owner_answer().is_some() => self.release(),
             Some(Duty::Release) => self.release(),
             Some(Duty::Search | Duty::AskOwner) | None => {}
         }
@@ -181,7 +192,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     fn newer_copy(&self) -> Option<(Id, bool)> {
         let copies = self.slot.work.answers.iter().filter_map(|(&shard, answer)| match *answer {
             Answer::Found { stamp, has_keys } => Some((stamp, shard, has_keys)),
-            Answer::Delete | Answer::Refused => None,
+            Answer::Delete | Answer::Split | Answer::Refused => None,
         });
         let newer = copies.filter(|&(stamp, ..)| stamp > self.slot.record.stamp());
         newer.max().map(|(_, shard, has_keys)| (shard, has_keys))
@@ -191,21 +202,40 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         let has_copy = self.slot.record.stamp().is_some();
         match self.newer_copy() {
             Some((shard, true)) => self.give(shard, None),
-            // The answers stay valid, so the take follows when the keys are deleted.
+            // In the next two cases, the answers stay valid. So the take follows.
+            Some((from, false)) if self.has_unmoved_keys() => {
+                self.give_up_copy(Keys::Importing { from });
+            }
             Some((_, false)) if has_copy => self.give_up_copy(Keys::Discarded),
             Some((_, false)) | None => self.take(),
         }
     }
 
-    fn may_delete(&self) -> bool {
-        self.slot.work.answers.get(&self.newest().owner) == Some(&Answer::Delete)
+    /// The owner's answer to [`Question::Release`].
+    fn owner_answer(&self) -> Option<Answer<Id>> {
+        let answer = self.slot.work.answers.get(&self.newest().owner).copied();
+        answer.filter(|it| matches!(it, Answer::Delete | Answer::Split))
+    }
+
+    /// Whether this shard has stamped keys that may exist nowhere else.
+    fn has_unmoved_keys(&self) -> bool {
+        self.has_keys && matches!(self.slot.record.keys, Keys::Stamped { is_moved: false, .. })
+    }
+
+    /// Whether another shard serves the slot without the keys of this shard, although no operator
+    /// has given these keys up (invariant 10).
+    fn is_split(&self) -> bool {
+        let newest = self.newest();
+        let is_merged = newest.kind == Kind::Take
+            && self.slot.record.stamp().is_some_and(|stamp| stamp.is_split_from(&newest));
+        self.has_unmoved_keys() && (is_merged || self.owner_answer() == Some(Answer::Split))
     }
 
     /// Gives up the copy of a slot that another shard serves (invariant 7).
     fn release(&mut self) {
         let (newest, record) = (self.newest(), self.slot.record);
         let is_forced = record.version.is_some_and(|own| own.forces < newest.forces);
-        if is_forced && record.migrating_to().is_some() && self.has_keys {
+        if self.is_split() || is_forced && record.migrating_to().is_some() && self.has_keys {
             // The new owner has not waited for these keys. `redis-cli --cluster fix` moves them.
             self.give_up_copy(Keys::Importing { from: newest.owner });
         } else {
@@ -220,7 +250,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     pub fn questions(&self) -> Vec<(Id, Question<Id>)> {
         match (self.duty(), self.slot.record.stamp()) {
             (Some(Duty::Search), _) => self.unanswered().map(|it| (it, Question::Search)).collect(),
-            (Some(Duty::AskOwner), Some(stamp)) if !self.may_delete() => {
+            (Some(Duty::AskOwner), Some(stamp)) if self.owner_answer().is_none() => {
                 vec![(self.newest().owner, Question::Release(stamp))]
             }
             _ => Vec::new(),
@@ -238,7 +268,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     }
 
     pub fn on_question(&mut self, from: Id, question: Question<Id>) -> Option<Answer<Id>> {
-        if !self.slot.is_committed() || !self.cx.has_lease {
+        if !self.slot.is_committed() || !self.cx.has_lease || self.is_forgotten(from) {
             return None;
         }
         let own = self.slot.record.stamp();
@@ -251,6 +281,9 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
                 let newer = Answer::Found { stamp: Some(stamp), has_keys: true };
                 self.slot.work.answers.insert(from, newer);
                 None
+            }
+            Question::Release(_) if self.slot.record.migrating_to() == Some(from) => {
+                Some(Answer::Split)
             }
             Question::Release(_) => Some(Answer::Delete),
             Question::Demand => {
@@ -265,16 +298,17 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
 
     pub fn execute(&mut self, command: Command<Id>) -> Result<(), Reason> {
         match (command, self.slot.work.migration) {
-            (Command::Give, Some(Migration::Export(to))) => self.give(to, Some(self.me)),
+            (Command::Give, Some(Migration::Export(to))) => self.end_move(to),
             (Command::TakeFromForeign, Some(Migration::Import(_))) => {
                 self.slot.work.migration = None;
-                self.force();
+                self.force(false);
             }
             (Command::Give | Command::TakeFromForeign, _) => return Err(Reason::NotMoving),
             (_, Some(_)) => return Err(Reason::Moving),
             (Command::Export(to), None) => self.begin_export(to)?,
             (Command::Import(from), None) => self.begin_import(from)?,
-            (Command::AddSlots, None) => self.add()?,
+            (Command::AddSlots, None) => self.close_and_force(self.has_keys)?,
+            (Command::Force, None) => self.close_and_force(false)?,
             (Command::DelSlots, None) => self.unassign()?,
             (Command::SetMigrating(to), None) => self.set_migrating(to)?,
             (Command::SetImporting(from), None) => self.set_importing(from)?,
@@ -326,15 +360,19 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         }
     }
 
-    fn add(&mut self) -> Result<(), Reason> {
-        require(self.slot.shown_owner(self.ended).is_none(), Reason::Assigned)?;
+    fn close_and_force(&mut self, is_merge: bool) -> Result<(), Reason> {
         self.expect_trimmed()?;
-        self.force();
+        self.set_stable();
+        self.force(is_merge);
         Ok(())
     }
 
     fn unassign(&mut self) -> Result<(), Reason> {
         require(self.slot.shown_owner(self.ended).is_some(), Reason::Unassigned)?;
+        if self.is_taken() && self.has_keys && self.slot.record.migrating_to().is_none() {
+            // As in Redis, the claim of another node spares the keys of an unassigned slot.
+            self.set_target(Some(self.me));
+        }
         self.slot.view = Some(View::Unassigned);
         Ok(())
     }
@@ -370,7 +408,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         }
         self.expect_trimmed()?;
         if self.expect_served().is_err() {
-            self.force();
+            self.force(false);
         } else if !self.has_keys {
             self.set_target(None);
         }
@@ -379,6 +417,11 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
 
     fn assign_to_other(&mut self, to: Id) -> Result<(), Reason> {
         match self.slot.owner() {
+            // `redis-cli --cluster fix` moves these keys next.
+            _ if self.is_taken() && self.has_keys && self.slot.view == Some(View::Unassigned) => {
+                let give = self.next(to, Kind::Give { keeper: None });
+                self.slot.write(give, Keys::Importing { from: to });
+            }
             Some(owner) if owner == self.me => self.give_empty(to)?,
             Some(owner) if owner == to => self.slot.view = None,
             _ => self.slot.view = Some(View::Assigned(to)),
@@ -390,8 +433,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         require(self.is_taken(), Reason::Unresolved)?;
         require(self.slot.work.migration.is_none(), Reason::Moving)?;
         require(!self.has_keys, Reason::HasKeys)?;
-        self.set_target(None);
-        self.give(to, Some(self.me));
+        self.end_move(to);
         Ok(())
     }
 

@@ -110,6 +110,10 @@ impl<Id: Copy + Ord> Slot<Id> {
         matches!(self.work.migration, Some(Migration::Import(_)))
     }
 
+    pub fn is_discarded(&self) -> bool {
+        self.record.keys == Keys::Discarded && !self.is_arriving()
+    }
+
     /// Whether more than the answers differ. An answer must not make the caller repeat the other
     /// questions of a search.
     pub fn differs_for_caller(&self, old: &Self) -> bool {

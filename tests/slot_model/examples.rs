@@ -94,9 +94,9 @@ fn ranges_behave_like_an_array() {
     let pick = |seed: (u32, u32), count: usize| fingerprint(&seed) as usize % count;
     for round in 0..200 {
         let (mut ranges, mut array) = (Ranges::default(), [None; 10]);
-        for step in (0..24).step_by(6) {
+        for step in (0..120).step_by(30) {
             let mut change = Ranges::default();
-            for at in [step, step + 3] {
+            for at in (step..).step_by(3).take(1 + round as usize % 10) {
                 let first = pick((round, at), 10);
                 let (last, value) =
                     (9.min(first + pick((round, at + 1), 3)), pick((round, at + 2), 2));

@@ -15,7 +15,8 @@
 //! - An announced version reaches a node at any time, or never. A node acts on an answer at any
 //!   later time. A connection breaks at either end.
 //! - A question and its answer arrive at once, but for one `late` message.
-//! - A node saves nodes.conf at once. A winner knows the same shards as its predecessor.
+//! - A node saves nodes.conf at once. With `unsaved`, it saves only when it must.
+//! - A winner knows the same shards as its predecessor.
 //! - Each new config epoch is greater than all others. Foreign nodes send no UPDATE.
 //! - With foreign nodes and after most commands, fewer promises hold: see `History` and its uses.
 //! - Two states with the same fingerprint of 64 bits are the same.
@@ -44,6 +45,7 @@ mod operator;
 mod promises;
 mod search;
 mod steps;
+mod tool;
 mod world;
 
 use std::env;
@@ -100,14 +102,13 @@ fn an_operator_sends_any_command() {
 }
 
 #[test]
+fn redis_cli_loses_no_key() {
+    exhaust("shards=2 moves=1 repairs=3 keys");
+}
+
+#[test]
 fn foreign_nodes_come_and_go() {
     exhaust("shards=3 members=all foreign=2 moves=1 faults=1 whole forget");
     exhaust("shards=2 members=all foreign=0 moves=1 faults=1 whole keys swap");
     exhaust("shards=3 members=all foreign=01 moves=1 commands=1 whole");
-}
-
-#[test]
-#[should_panic(expected = "a rule deletes the last copy")]
-fn migrate_must_carry_the_map() {
-    exhaust("shards=2 moves=1 faults=1 commands=1 keys bare");
 }

@@ -53,7 +53,7 @@ fn is_misleading(state: &State, asker: Seat, shard: Id, answers: Answers) -> boo
             let is_older = state.nodes[asker].is_some_and(|it| stamp < it.log.record.stamp());
             (!has_keys || is_older) && state.has_key(shard.into())
         }
-        Some(Answer::Delete) => !has_copy(state),
+        Some(Answer::Delete | Answer::Split) => !has_copy(state),
         _ => false,
     }
 }

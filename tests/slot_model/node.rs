@@ -8,7 +8,7 @@ use crate::Id;
 use crate::shared::{Pool, Shared};
 use crate::slot_map::{
     Answer, Command, Context, End, Entry, Gossip, Keys, Kind, Message, Migration, Peer, Question,
-    Ranges, Record, Route, Saved, SlotMap, Slots, Span, Terms, Version, View,
+    Ranges, Record, Route, Save, Saved, SlotMap, Slots, Span, Terms, Version, View,
 };
 
 pub type News = Shared<Gossip<Id>>;
@@ -86,6 +86,8 @@ pub enum Event {
     Commit,
     Trim,
     Execute(Command<Id>),
+    /// ADDSLOTS on a node that has other keys of the slot than the watched one.
+    AddWithOtherKeys,
     Write(Key),
     /// A client writes the key on another node.
     Outdate,
@@ -145,13 +147,15 @@ pub struct Setting {
     pub config_epoch: u8,
     /// Whether the deletion of discarded keys is a step of its own.
     pub is_lazy: bool,
+    /// Whether nodes.conf changes only for [`Save::Now`].
+    pub saves_late: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct Node {
     map: SlotMap<Id>,
     /// The content of nodes.conf. It changes only when the map asks for that.
-    saved: Saved<Id>,
+    file: Saved<Id>,
     uncommitted: Vec<Entry<Id>>,
     pub setting: Setting,
     pub log: Log,
@@ -161,6 +165,7 @@ pub struct Node {
     /// A bit for each shard that has told the present search that it has no keys.
     pub denials: u8,
     // The other fields repeat what `map` says, so that the search need not ask again.
+    saved: Saved<Id>,
     pub shard: Id,
     pub term: u64,
     pub is_primary: bool,
@@ -184,6 +189,7 @@ impl Node {
     pub fn new(shard: Id, setting: Setting, pools: &mut Pools) -> Node {
         let mut node = Node {
             map: SlotMap::start(shard, &Saved::default()),
+            file: Saved::default(),
             saved: Saved::default(),
             uncommitted: Vec::new(),
             setting,
@@ -210,10 +216,6 @@ impl Node {
 
     pub fn newest(&self) -> Option<Version<Id>> {
         self.known.max(self.log.record.version)
-    }
-
-    pub fn gossip(&self, pools: &mut Pools) -> News {
-        pools.news.share(self.saved.map.clone())
     }
 
     pub fn is_committed(&self) -> bool {
@@ -292,7 +294,7 @@ impl Node {
         let all = Slots::all();
         match event {
             Event::Win { map, log, term, nonce } => {
-                self.saved = Saved {
+                self.file = Saved {
                     map: (*map).clone(),
                     ended: self.saved.ended.clone(),
                     ..Saved::default()
@@ -311,10 +313,17 @@ impl Node {
             Event::Answers { from, answers } => _ = self.map.on_answers(from, &answers),
             Event::Advance => self.call(|map, cx| map.advance(&Slots::all(), cx)),
             Event::AdvanceAlone => self.advance_alone(),
-            Event::Commit => self.uncommitted.drain(..).for_each(|it| self.map.on_commit(&it)),
+            Event::Commit => {
+                self.uncommitted.drain(..).for_each(|it| self.map.on_commit(&it));
+                effects.announced = self.news(pools);
+            }
             Event::Trim => _ = self.trim(),
             Event::Execute(command) => {
                 effects.is_refused = self.call(|map, cx| map.execute(command, &all, cx)).is_err();
+            }
+            Event::AddWithOtherKeys => {
+                let add = |cx: &Context<'_, Id>| self.map.execute(Command::AddSlots, &all, cx);
+                effects.is_refused = self.setting.lend(true, add).is_err();
             }
             Event::Write(key) => {
                 self.log.key = key;
@@ -360,7 +369,8 @@ impl Node {
     }
 
     fn start(&mut self, log: &Log, term: u64, nonce: u8) {
-        self.map = SlotMap::start(self.shard, &self.saved);
+        self.map = SlotMap::start(self.shard, &self.file);
+        self.saved = self.file.clone();
         let records = Ranges::of(Span::ALL, log.record);
         self.map.on_entry(&Entry { terms: log.terms.clone(), records });
         (self.log, self.uncommitted) = (log.clone(), Vec::new());
@@ -373,6 +383,11 @@ impl Node {
         let slots = if heartbeat.claims { Slots::all() } else { Slots::default() };
         let Heartbeat { shard, config_epoch, .. } = heartbeat;
         self.call(|map, cx| map.on_foreign_claim(shard, config_epoch.into(), &slots, cx));
+        self.news(pools)
+    }
+
+    /// The map, if it has got a newer version during this event.
+    fn news(&self, pools: &mut Pools) -> Option<News> {
         let map = self.map.gossip(&Slots::all());
         (only(&map.versions) > self.known).then(|| pools.news.share(map))
     }
@@ -399,8 +414,11 @@ impl Node {
     fn obey_output(&mut self, effects: &mut Effects, pools: &mut Pools) {
         let output = self.map.take_output();
         effects.is_changed |= !output.changed.is_empty();
-        if output.must_save {
+        if output.save > Save::No {
             self.saved = self.map.saved();
+        }
+        if output.save == Save::Now || !self.setting.saves_late {
+            self.file = self.saved.clone();
         }
         for entry in output.entries {
             let record = only(&entry.records).expect("an entry has a record");
@@ -448,6 +466,10 @@ impl Node {
         }
         match only(&answers.body) {
             Some(Answer::Delete) => self.is_released = true,
+            Some(Answer::Split) => {
+                self.is_released |=
+                    matches!(self.log.record.keys, Keys::Stamped { is_moved: true, .. });
+            }
             Some(Answer::Found { has_keys: false, .. }) => self.denials |= 1 << from,
             _ => {}
         }
@@ -471,7 +493,9 @@ impl Setting {
 // ---- traces
 
 pub fn describe(version: Option<Version<Id>>) -> String {
-    let Some(Version { forces, epoch, count, owner, kind }) = version else { return "-".into() };
+    let Some(Version { forces, epoch, count, owner, kind, .. }) = version else {
+        return "-".into();
+    };
     let what = match kind {
         Kind::Give { keeper: Some(keeper) } => format!("given by {keeper} to"),
         Kind::Give { keeper: None } => "given to".into(),
@@ -484,10 +508,10 @@ pub fn describe(version: Option<Version<Id>>) -> String {
 impl Debug for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let keys = match self.record.keys {
-            Keys::Stamped { stamp, migrating_to: None } => {
+            Keys::Stamped { stamp, migrating_to: None, .. } => {
                 format!("stamp {}", describe(Some(stamp)))
             }
-            Keys::Stamped { stamp, migrating_to: Some(to) } => {
+            Keys::Stamped { stamp, migrating_to: Some(to), .. } => {
                 format!("stamp {} migrating to {to}", describe(Some(stamp)))
             }
             keys => format!("{keys:?}"),

@@ -3,9 +3,9 @@
 use crate::Id;
 use crate::bounds::{Bounds, Extra};
 use crate::faults::may_have_newest_copy;
-use crate::node::{Event, Key};
+use crate::node::{Event, Key, Node};
 use crate::promises::{Forced, is_imported};
-use crate::slot_map::{Command, End, Keys, Peer};
+use crate::slot_map::{Command, End, Keys, Peer, Route};
 use crate::steps::{Stop, attempt, delete_key};
 use crate::world::{REPLACED, Seat, State, World};
 
@@ -25,8 +25,10 @@ pub enum Order {
 
 pub fn list(bounds: &Bounds, state: &State, seat: Seat) -> Vec<Order> {
     let node = state.node(seat);
-    let mut commands = vec![Command::AddSlots, Command::DelSlots, Command::SetStable];
-    commands.push(Command::SetNode(node.shard));
+    let mut commands = vec![Command::DelSlots, Command::SetStable, Command::SetNode(node.shard)];
+    if matches!(node.route, Route::Unassigned | Route::Importing { owner: None, .. }) {
+        commands.push(Command::AddSlots);
+    }
     // Two shards that have forgotten each other take the slot in turns, until they meet again.
     let may_forget =
         bounds.allows(Extra::Forget) && !state.leaders().any(|(_, it)| it.has_noticed(node.shard));
@@ -60,9 +62,11 @@ pub fn perform(world: &mut World, state: &mut State, seat: Seat, order: Order) -
     state.history.is_excused |= state.history.forced != Forced::Never;
     match order {
         Order::Execute(command) => {
-            let strands_key = strands_key(state, command);
+            let strands_key = strands_key(state, command) || ends_ask(&node, command);
             attempt(world, state, seat, Event::Execute(command))?;
-            if strands_key && state.node(seat).log != node.log {
+            // After DELSLOTS, SETSLOT NODE gives the slot away without its keys.
+            let leaves_keys = node.log.record.stamp().is_some() && state.node(seat).is_importing();
+            if leaves_keys || strands_key && state.node(seat).log != node.log {
                 state.history.waive();
             }
         }
@@ -89,6 +93,12 @@ pub fn perform(world: &mut World, state: &mut State, seat: Seat, order: Order) -
 fn strands_key(state: &State, command: Command<Id>) -> bool {
     let mut importers = state.leaders().filter(|(_, node)| node.is_importing() && node.has_key());
     is_imported(state) && !importers.all(|(_, node)| command == Command::SetNode(node.shard))
+}
+
+/// Whether a command keeps a source from sending clients to the key that has left.
+fn ends_ask(source: &Node, command: Command<Id>) -> bool {
+    let has_left = source.log.record.migrating_to().is_some() && !source.has_key();
+    has_left && [Command::SetStable, Command::SetNode(source.shard)].contains(&command)
 }
 
 fn flush(world: &mut World, state: &mut State, seat: Seat) -> Result<(), Stop> {

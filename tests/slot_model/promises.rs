@@ -2,7 +2,7 @@
 
 use crate::Id;
 use crate::bounds::{Bounds, Extra};
-use crate::node::{Event, Key, Node};
+use crate::node::{Event, Key, Node, only};
 use crate::slot_map::{End, Kind, Route};
 use crate::world::{REPLACED, Seat, State, World};
 
@@ -101,8 +101,14 @@ pub fn check_event(
 
 /// A force deletes the keys of the former owner, unless the slot is open there.
 fn note_force(state: &mut State, seat: Seat) {
-    let is_open =
-        |node: &Node| node.is_importing() || node.is_serving() && node.route != Route::Local;
+    // A target that has been given the slot is the former owner, even before its take.
+    let is_given = |node: &Node| {
+        let mut versions = state.sent.iter().filter_map(|news| only(&news.versions));
+        versions.any(|it| it.owner == node.shard && Some(it) >= node.log.record.version)
+    };
+    let is_open = |node: &Node| {
+        node.is_importing() && !is_given(node) || node.is_serving() && node.route != Route::Local
+    };
     let survives =
         state.leaders().any(|(it, node)| node.has_key() && (it == seat || is_open(&node)));
     let History { forced, is_excused, .. } = state.history;
@@ -125,6 +131,9 @@ pub fn has_copy(state: &State) -> bool {
 pub fn check(world: &mut World, state: &mut State) -> Result<(), Violation> {
     let History { is_strict, is_deleted, is_excused, .. } = state.history;
     require(is_deleted || is_excused || has_copy(state), "a rule deletes the last copy")?;
+    if world.bounds.budget.repairs > 0 {
+        require(state.leaders().any(|(_, node)| node.has_key()), "redis-cli loses the key")?;
+    }
     if !is_strict {
         return Ok(());
     }

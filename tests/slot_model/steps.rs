@@ -9,6 +9,7 @@ use crate::node::{Event, Key, Node, only};
 use crate::operator::{self, Order};
 use crate::promises::{self, Violation};
 use crate::slot_map::{Command, End, Keys, Migration, Peer, Question, Route};
+use crate::tool::{self, Repair};
 use crate::world::{Link, REPLACED, Seat, State, World};
 
 /// The first seat names the node that acts.
@@ -38,6 +39,7 @@ pub enum Step {
     Join(Seat, Seat),
     Fault(Fault),
     Order(Seat, Order),
+    Repair(Seat, Repair),
     Mixed(Mixed),
 }
 
@@ -80,6 +82,12 @@ impl Steps {
             for (seat, _) in state.leaders() {
                 let orders = operator::list(bounds, state, seat);
                 steps.optional.extend(orders.into_iter().map(|order| Step::Order(seat, order)));
+            }
+        }
+        if state.budget.repairs > 0 {
+            for (seat, _) in state.leaders() {
+                let repairs = tool::list(state, seat).into_iter();
+                steps.optional.extend(repairs.map(|repair| Step::Repair(seat, repair)));
             }
         }
         if bounds.is_mixed() {
@@ -169,6 +177,8 @@ impl Steps {
             self.optional.push(Step::At(seat, Event::Execute(Command::SetNode(to))));
         }
         let may_move = state.budget.moves > 0 && node.is_serving() && node.route == Route::Local;
+        let may_move =
+            may_move && (bounds.budget.repairs == 0 || tool::nodes_agree(state, node.shard));
         let may_leave = bounds.allows(Extra::Leave) && may_leave(bounds, state, &node);
         for (to, peer) in state.primaries().filter(|(_, peer)| peer.shard != node.shard) {
             let is_known = node.setting.peers.get(&peer.shard) == Some(&Peer::Working);
@@ -223,6 +233,7 @@ fn perform(world: &mut World, state: &mut State, step: Step) -> Result<(), Stop>
         Step::HoldAnswer(ask) => messages::hold_answer(world, state, ask)?,
         Step::DeliverLate => messages::deliver_late(world, state)?,
         Step::Order(seat, order) => operator::perform(world, state, seat, order)?,
+        Step::Repair(seat, repair) => tool::perform(world, state, seat, repair)?,
         Step::Mixed(step) => foreign::perform(world, state, step)?,
         Step::Skip(seat) => skip(world, state, seat)?,
         Step::Copy(from, to) => copy(world, state, from, to)?,
@@ -281,13 +292,6 @@ fn copy(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result<()
 }
 
 fn migrate(world: &mut World, state: &mut State, from: Seat, to: Seat) -> Result<(), Stop> {
-    if !world.bounds.allows(Extra::Bare) {
-        let news = state.node(from).gossip(&mut world.pools);
-        world.apply(state, to, Event::Hear(news))?;
-    }
-    if !state.nodes[to].is_some_and(|target| matches!(target.route, Route::Importing { .. })) {
-        return Err(Stop::Impossible);
-    }
     world.write(state, to, state.node(from).log.key)?;
     world.write(state, from, Key::Absent)?;
     // Each write on a replaced primary may be lost.

@@ -162,6 +162,7 @@ impl World {
             knows_foreign_node: false,
             config_epoch: if self.bounds.is_mixed() { shard + 1 } else { 0 },
             is_lazy: self.bounds.allows(Extra::Lazy),
+            saves_late: self.bounds.allows(Extra::Unsaved),
         };
         let node = Node::new(shard, setting, &mut self.pools);
         let log = node.share_log(&mut self.pools);

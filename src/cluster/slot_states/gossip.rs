@@ -10,8 +10,7 @@ use super::SlotStates;
 use crate::cluster::peers::NODES_MAX;
 use crate::cluster::wire::message::Message;
 use crate::cluster::{Leaders, NodeFlags, NodeIndex, Nodes, ShardId};
-use crate::slot_map::Gossip;
-use crate::slot_map::{End, Kind, Peer, Slots, Span};
+use crate::slot_map::{End, Gossip, Kind, Peer, Slots, Span};
 
 impl SlotStates {
     /// The map for some slots, as other nodes get it. Each node hears the claims of foreign

@@ -29,11 +29,11 @@ use self::commits::Commits;
 pub use self::commits::LogProgress;
 pub use self::queries::{GiveOutcome, Moves, OpenSlot};
 pub use self::state::{KeyState, Service, SlotState, to_set, to_slots};
-use super::{ChangeCount, MigrationId, NodeId, ShardId, SlotSet};
+use super::{ChangeCount, MigrationId, NodeId, ShardId, SlotSet, Urgency};
 use crate::keyspace::Slot;
 use crate::slot_map::{
     self, Answer, Command, Context, End, Gossip, Keys, Message, Question, Questions, Ranges,
-    Reason, Record, Refusal, Route, Saved, SlotMap, Slots, Span, Status, Version,
+    Reason, Record, Refusal, Route, Save, Saved, SlotMap, Slots, Span, Status, Version,
 };
 
 /// An entry of the log with the records of some slots.
@@ -57,8 +57,8 @@ pub struct Import {
 /// What the cluster must do after changes of the map.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// nodes.conf lacks a change.
-    pub must_save: bool,
+    /// Whether the map has a new term, version, view or end of a shard.
+    has_new_map: bool,
     /// The slots whose rows in the slot table may be out of date.
     pub slots: Slots,
     /// The slots with a version of this node that other nodes do not know yet.
@@ -226,7 +226,12 @@ impl SlotStates {
             primary.due.set_all(&output.changed);
             primary.unasked.set_all(&output.changed);
         }
-        self.changes.must_save |= output.must_save;
+        if output.save != Save::No {
+            let urgency = if output.save == Save::Now { Urgency::Sync } else { Urgency::Later };
+            self.change_count.note(urgency);
+            self.changes.has_new_map = true;
+            self.digest = None;
+        }
         self.changes.announced.set_all(&output.announced);
         self.note_changed(&output.changed);
         result
@@ -247,11 +252,11 @@ impl SlotStates {
 
     #[inline]
     pub(super) fn has_changes(&self) -> bool {
-        self.changes.must_save || !self.changes.slots.is_empty()
+        self.changes.has_new_map || !self.changes.slots.is_empty()
     }
 
     pub(super) fn take_changes(&mut self) -> Changes {
-        (self.version, self.digest) = (self.version + 1, None);
+        self.version += 1;
         take(&mut self.changes)
     }
 
@@ -400,8 +405,10 @@ impl SlotStates {
         }
     }
 
-    /// Takes back the end of each shard for which `has_primary` is true.
-    pub(super) fn revive(&mut self, has_primary: impl Fn(ShardId) -> bool) {
+    /// Call this when any shard has a new leader. A shard that has a primary has not ended.
+    pub(super) fn on_new_leaders(&mut self, has_primary: impl Fn(ShardId) -> bool) {
+        // The leaders decide which claims other nodes get.
+        self.digest = None;
         self.unnamed_ends.retain(|&(shard, _)| !has_primary(shard));
         let ended = self.map.ended().keys().copied();
         for shard in ended.filter(|&shard| has_primary(shard)).collect::<Vec<_>>() {
@@ -489,7 +496,9 @@ impl SlotStates {
     pub(super) fn note_trimmed(&mut self, cx: &Context<'_, ShardId>) {
         let stale = self.states.select(|state| state.keys == KeyState::Stale);
         let mut left = Slots::default();
-        stale.iter().for_each(|(span, ())| left.set_all(&(cx.occupied)(span)));
+        for (span, ()) in stale.iter() {
+            (cx.occupied)(span).iter().for_each(|(span, ())| left.push(span, ()));
+        }
         let trimmed = stale.within(&left.complement());
         if !trimmed.is_empty() {
             self.change(|map| map.on_trimmed(&trimmed, cx));
@@ -554,6 +563,7 @@ impl SlotStates {
         let versions = to_slots(slots).filter_map(|()| Some(claim));
         self.step_down();
         self.on_gossip(&Gossip { terms: self.map.terms().clone(), versions });
+        self.change_count.note(Urgency::Sync);
     }
 
     /// Answers the primary of the shard `from`. `has_keys` is whether the copies that `from` asks

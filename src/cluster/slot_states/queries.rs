@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::{SlotStates, to_slots};
-use crate::cluster::slot_states::span_of;
 use crate::cluster::{
     AdminError, Env, KeyState, Leaders, Leaving, MigrationId, NodeFlags, NodeId, NodeIndex, Nodes,
     Routing, Service, SlotSet, SlotState, slots_of_ranges,
@@ -191,19 +190,6 @@ impl<'a> Moves<'a> {
         let is_alone = self.nodes[primary].is(NodeFlags::FAILING | NodeFlags::NOADDR);
         let is_over = is_alone && !self.slot_states.any(|state| state.keys == KeyState::Given);
         self.claimed_by(primary).is_none() && (!is_moving || is_over)
-    }
-
-    /// The argument of CLUSTER SYNCSLOTS MAP, which MIGRATE sends ahead of the keys of `slot`.
-    ///
-    /// Without members, a replaced primary may have given the slot to the target. The target would
-    /// take the slot with the new keys, then hear of this primary's newer take, and delete them.
-    pub fn map_for_target(&self, slot: Slot, has_members: bool) -> Option<Vec<u8>> {
-        let target = &self.nodes[self.routing.slots().migrating_to(slot)?];
-        let has_predecessor =
-            !has_members && self.leaders.term_epoch_of(self.nodes.myself(), self.nodes) > 0;
-        (has_predecessor && target.has_slot_map()).then(|| {
-            crate::base::format::encode(&self.slot_states.map().gossip(&Slots::from(span_of(slot))))
-        })
     }
 
     /// The target of a migrating slot, if a MIGRATE to `host` and `port` is meant for it.

@@ -6,7 +6,9 @@ use std::ops::{Add, Deref};
 /// How soon a change must be on the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Urgency {
-    /// A power failure may undo the change.
+    /// A restart may undo the change, because the node learns it again. Many share one save.
+    Later,
+    /// nodes.conf is written before the next reply. A power failure may undo the change.
     Write,
     /// nodes.conf is synced before the next packet leaves.
     Sync,
@@ -15,13 +17,15 @@ pub enum Urgency {
 /// The number of changes since the start. It never decreases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChangeCount {
-    pub(super) all: u64,
+    pub(super) later: u64,
+    pub(super) urgent: u64,
     pub(super) to_sync: u64,
 }
 
 impl ChangeCount {
     pub fn note(&mut self, urgency: Urgency) {
-        self.all += 1;
+        self.later += u64::from(urgency == Urgency::Later);
+        self.urgent += u64::from(urgency != Urgency::Later);
         self.to_sync += u64::from(urgency == Urgency::Sync);
     }
 }
@@ -31,7 +35,11 @@ impl Add for ChangeCount {
 
     #[inline]
     fn add(self, other: ChangeCount) -> ChangeCount {
-        ChangeCount { all: self.all + other.all, to_sync: self.to_sync + other.to_sync }
+        ChangeCount {
+            later: self.later + other.later,
+            urgent: self.urgent + other.urgent,
+            to_sync: self.to_sync + other.to_sync,
+        }
     }
 }
 

@@ -23,6 +23,8 @@ use crate::cluster::{Action, Notice, Outbox};
 
 /// Pause before the next try after a failed write.
 const RETRY_MS: u64 = 1000;
+/// Changes with [`Urgency::Later`] wait until the last synced save is this old.
+const LATER_MS: u64 = 1000;
 
 /// The state of nodes.conf. Every [`Action::Save`] gets one result, in order.
 #[derive(Default)]
@@ -31,6 +33,8 @@ pub struct Store {
     count: ChangeCount,
     /// The sum of all counts at the last [`Action::Save`].
     saved_count: ChangeCount,
+    /// When the last synced save was requested.
+    synced_ms: u64,
     /// The arguments of the last [`Store::check`].
     checked: Option<(ChangeCount, Additions)>,
     /// Number of requested saves.
@@ -67,16 +71,16 @@ impl Store {
         self.count
     }
 
-    /// Whether the file lacks a change. `count` is the sum of the counts of all parts.
+    /// Whether the file lacks an urgent change. `count` is the sum of the counts of all parts.
     #[inline]
     pub(super) fn is_behind(&self, count: ChangeCount) -> bool {
-        count.all != self.saved_count.all
+        count.urgent != self.saved_count.urgent
     }
 
     /// Asserts that no count has decreased, and that `additions` have changed only with a count.
     pub(super) fn check(&mut self, count: ChangeCount, additions: Additions) {
         if let Some((old_count, old)) = &self.checked {
-            assert!(count.all >= old_count.all, "a count of changes never decreases");
+            assert!(count.urgent >= old_count.urgent, "a count of changes never decreases");
             assert!(count != *old_count || additions == *old, "each saved change is counted");
         }
         self.checked = Some((count, additions));
@@ -108,9 +112,14 @@ impl Store {
 
     /// Asks for a save if the file lacks a change. The save comes before all other actions.
     pub(super) fn poll(&mut self, count: ChangeCount, now_ms: u64, out: &mut Outbox) {
-        if self.is_behind(count) && self.retry_ms.is_none_or(|at_ms| now_ms >= at_ms) {
-            let fsync = count.to_sync != self.saved_count.to_sync;
-            self.saved_count = count;
+        let is_due =
+            count.later != self.saved_count.later && now_ms.abs_diff(self.synced_ms) >= LATER_MS;
+        if (is_due || self.is_behind(count)) && self.retry_ms.is_none_or(|at_ms| now_ms >= at_ms) {
+            let fsync = is_due || count.to_sync != self.saved_count.to_sync;
+            self.saved_count.urgent = count.urgent;
+            if fsync {
+                (self.saved_count, self.synced_ms) = (count, now_ms);
+            }
             self.asked += 1;
             out.actions.insert(0, Action::Save { fsync });
         }

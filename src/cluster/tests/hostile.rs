@@ -46,14 +46,15 @@ const MESSAGES: &[&str] = &[
 const ENTRIES: &[&str] = &[
     r#"{"shard":"%","entry":{"mark":{"term":TERM,"offset":#}}}"#,
     r#"{"shard":"%","entry":{"slots":{"terms":{"%":#},"records":[{"slots":[[0,99]],
-        "value":{"version":TAKE,"keys":{"stamped":{"stamp":TAKE,"migrating_to":"@"}}}}]}}}"#,
+        "value":{"version":TAKE,
+        "keys":{"stamped":{"stamp":TAKE,"migrating_to":"@","is_moved":false}}}}]}}}"#,
     r#"{"shard":"%","entry":{"imports":{"imports":[{"id":"@","source":"@","slots":[[5,9]]}]}}}"#,
 ];
 
 /// A part may contain the parts after it.
 const PARTS: &[(&str, &str)] = &[
     ("MAP", r#"{"terms":{"%":#},"versions":[{"slots":[[0,16383]],"value":TAKE}]}"#),
-    ("TAKE", r#"{"forces":#,"epoch":#,"count":#,"owner":"%","kind":"take"}"#),
+    ("TAKE", r#"{"forces":#,"epoch":#,"count":#,"owner":"%","kind":"take","merged":#}"#),
     (
         "STATUS",
         r#""term":TERM,"promised":TERM,"position":{"term":TERM,"offset":#},"is_complete":true,

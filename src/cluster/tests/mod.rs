@@ -16,7 +16,7 @@ use super::{
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::keyspace::Slot;
-use crate::slot_map::{Gossip, Kind, Terms, Version};
+use crate::slot_map::{Command, Gossip, Kind, Terms, Version};
 
 const NODE_TIMEOUT_MS: u64 = 2000;
 const START_MS: u64 = 1_700_000_000_000;
@@ -43,7 +43,9 @@ impl Cluster {
         self.mark(Todo::LEADERS);
         self.on_loaded(after(0));
         if owner == self.myself() {
-            return self.force_slots(&slots, after(0)).expect("the slots are at rest");
+            return self
+                .execute(Command::Force, &to_slots(&slots), after(0))
+                .expect("the slots are at rest");
         }
         let statuses = self.slot_states.statuses(&to_slots(&slots));
         let versions = statuses.filter_map(|status| {

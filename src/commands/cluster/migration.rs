@@ -293,19 +293,8 @@ pub fn cluster_syncslots(ctx: &mut Context<'_>) -> Result<(), Error> {
             "CLUSTER SYNCSLOTS {step} should only be used by slot migration clients"
         ))),
         None if words.take_word("ESTABLISH") && ctx.is_alone() => establish(ctx, words),
-        None if words.take_word("MAP") && words.remaining() == 1 => learn_map(ctx),
         None => Err(Error::Syntax),
     }
-}
-
-/// MAP text
-fn learn_map(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (text, now_ms) = (ctx.args.at(FIRST + 1), ctx.now_ms());
-    if !cluster_mut(ctx)?.on_map_of_source(text, now_ms) {
-        return Err(Error::Syntax);
-    }
-    ctx.client.reply.ok();
-    Ok(())
 }
 
 /// The arguments of ESTABLISH and FINISH, in any order.
