@@ -175,23 +175,25 @@ fn form_shards(layout: &Layout<'_>, spares: &[Index], plan: &mut Plan) {
 }
 
 /// Without spares, the poorest shard gets a replica of a shard that has two nodes more.
+/// A leaving node still has its copy, so no other shard gives up a copy for it.
 fn lend_replica(layout: &Layout<'_>, plan: &mut Plan) {
     let count = |shard: &&Shard| layout.staying_in(shard).count();
+    let copies = |shard: &&Shard| shard.nodes.iter().filter(|&&it| !layout[it].is_gone()).count();
     let shards = layout.lasting().filter(|shard| layout.has_slots(shard));
     let all_work = |shard: &&Shard| shard.nodes.iter().all(|&node| layout[node].is_up());
     let (Some(poor), Some(rich)) =
-        (shards.clone().min_by_key(count), shards.filter(all_work).max_by_key(count))
+        (shards.clone().min_by_key(copies), shards.filter(all_work).max_by_key(count))
     else {
         return;
     };
-    let can_spare = count(&rich) >= count(&poor) + 2 && count(&rich) > layout.view.policy.acks + 1;
+    let can_spare = count(&rich) >= copies(&poor) + 2 && count(&rich) > layout.view.policy.acks + 1;
     let others_work =
         |&it: &Index| rich.nodes.iter().all(|&node| node == it || layout[node].works());
     let replicas = rich.replicas().filter(|&it| layout[it].stays()).filter(others_work);
     let replica = replicas.min_by_key(|&it| layout.count_in(poor, layout[it].domain));
     if let Some(replica) = replica
         && can_spare
-        && count(&poor) < layout.size
+        && copies(&poor) < layout.size
     {
         add_replica(layout, replica, poor.primary(), "that shard has far fewer", plan);
     }

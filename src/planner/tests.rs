@@ -294,3 +294,15 @@ fn a_takeover_needs_a_shard_without_members_whose_nodes_have_loaded() {
     assert!(!takes_over(Node { position: None, ..replica.clone() }));
     assert!(!takes_over(Node { has_members: true, ..replica.clone() }));
 }
+
+/// Both nodes of a shard leave, and the nodes that will replace them are not free yet.
+#[test]
+fn no_shard_gives_up_a_copy_for_nodes_that_leave() {
+    let mut view = cluster(3, 2, |_| 0);
+    view.policy = Policy { shape: Shape::Shards { replicas: 1 }, ..Policy::default() };
+    view.nodes.extend((0..3).map(|primary| node(0, Some(primary))));
+    [0, 5].into_iter().for_each(|leaver| view.nodes[leaver].is_leaving = true);
+    [3, 4].into_iter().for_each(|spare| view.nodes[spare].is_busy = true);
+    let steps = plan(&view).steps;
+    assert!(steps.is_empty(), "{steps:?}");
+}
