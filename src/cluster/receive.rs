@@ -10,8 +10,8 @@ use crate::cluster::leaders::Candidacy;
 use crate::cluster::wire::message::{Message, UNSIGNED};
 use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, Malformed, Packet};
 use crate::cluster::{
-    Action, Cluster, Env, Epoch, LinkId, NodeId, NodeIndex, Notice, Role, Sender, ShardId, State,
-    Todo,
+    Action, Cluster, Env, Epoch, LinkId, NodeFlags, NodeId, NodeIndex, Notice, Role, Sender,
+    ShardId, State, Todo,
 };
 use crate::shard::Term;
 
@@ -205,6 +205,7 @@ impl Arrival<'_> {
         let shard =
             cluster.redis_rules().shard_of_foreign(sender, announced, header).unwrap_or(shard);
         cluster.set_shard(sender, shard);
+        self.learn_shard_of_primary(shard, cluster);
         cluster.process_claims(sender, header, env);
         if let Some(next) = Role::next_primary(cluster.nodes()) {
             cluster.become_replica_of(next);
@@ -218,6 +219,19 @@ impl Arrival<'_> {
                 &mut cluster.peers.nodes,
                 &mut cluster.out,
             );
+        }
+    }
+
+    /// Gossip names no shards. So if a primary has died before this node has heard it, only its
+    /// replica can tell which slots are those of that primary.
+    fn learn_shard_of_primary(self, shard: ShardId, cluster: &mut Cluster) {
+        let Some(primary) = cluster.nodes()[self.sender].replica_of else { return };
+        let node = &cluster.nodes()[primary];
+        let is_unheard = node.data_received_ms == 0
+            && node.config_epoch == Epoch(0)
+            && !cluster.routing.owns_slots(primary);
+        if is_unheard && node.is(NodeFlags::FAILING) && cluster.leaders.primary(shard).is_none() {
+            cluster.set_shard(primary, shard);
         }
     }
 

@@ -102,3 +102,17 @@ fn gossip_does_not_bring_a_forgotten_node_back() {
         scenario.wait_for_agreement();
     });
 }
+
+#[test]
+fn a_new_node_learns_the_slots_of_a_dead_primary_from_its_replica() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 2, 1, "");
+        let dead = scenario.id(0);
+        scenario.stop(0, Crash::Kill);
+        let new = scenario.add_host("");
+        scenario.start(new);
+        scenario.meet(new, 1);
+        let owner = || scenario.cluster(new, |it| Some(it.nodes()[it.slots().owner(Slot(0))?].id));
+        scenario.run_until("the owner is known", 10 * TIMEOUT, || owner() == Some(dead));
+    });
+}
