@@ -23,13 +23,15 @@ const MAPS_PER_TICK_MAX: u32 = 4;
 /// Requests wait at most this long for a slot whose owner is about to change.
 const WAIT_MS: u64 = 1000;
 
-/// The state of this file. None of it survives a restart.
+/// The state of this file. Only `former_shards` survives a restart.
 #[derive(Debug, Default)]
 pub(super) struct Ownership {
     /// Whether the node has loaded its data files.
     pub is_loaded: bool,
     /// Whether the node has been a replica or has led since its start.
     pub has_had_role: bool,
+    /// The last shards that this node has left, the newest first.
+    pub former_shards: Vec<ShardId>,
     /// The whole maps that were sent since the last cron run.
     sent_maps: u32,
     /// The shard that has got the last slots of this shard. This node joins it.
@@ -365,6 +367,30 @@ impl Cluster {
         if !slots.is_empty() && !self.settings.is_group() {
             log::warn!("Deleting the keys that this node has copied in its former shard");
             self.slot_states.relabel(&slots, Keys::Discarded);
+        }
+    }
+
+    /// nodes.conf names a new shard before the data files have lost the keys of the former one. So
+    /// a primary may start with keys that it has given up. Returns whether that is the case.
+    pub(super) fn discard_keys_of_old_files(&mut self) -> bool {
+        let shard = self.slot_states.shard_of_foreign_log();
+        if !shard.is_some_and(|shard| self.ownership.former_shards.contains(&shard)) {
+            return false;
+        }
+        log::info!("The data files are from a shard that this node has left. Deleting its keys");
+        self.discard_keys_of_others();
+        true
+    }
+
+    /// Deletes the keys in all slots that this shard does not own.
+    pub(super) fn discard_keys_of_others(&mut self) {
+        if !self.settings.is_group() {
+            let slots = self.slot_states.select(|state| state.service == Service::Elsewhere);
+            self.slot_states.relabel(&slots, Keys::Discarded);
+            self.update_slots();
+        } else if !self.has_slots() {
+            // In a group, each slot stands for all keys.
+            self.out.actions.push(Action::DropSlotKeys(Slot(0)));
         }
     }
 

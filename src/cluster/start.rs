@@ -136,6 +136,7 @@ impl Cluster {
             lost_addresses: lost
                 .map(|node| LostAddress { node: node.id, ip: node.lost_ip.clone() })
                 .collect(),
+            former_shards: self.ownership.former_shards.clone(),
             first_place,
             affiliation,
             autopilot: self.store.autopilot_state().into(),
@@ -157,6 +158,7 @@ impl Cluster {
         cluster.peers.restore(saved.affiliation, saved.first_place, &cluster.settings);
         cluster.store.restore(saved.autopilot, saved.failover_group.is_some());
         let shard = cluster.me().shard;
+        cluster.ownership.former_shards = saved.former_shards;
         match saved.slot_map {
             Some(mut map) => {
                 map.ended.remove(&shard);

@@ -7,7 +7,10 @@ use crate::cluster::{
 };
 use crate::keyspace::all_slots;
 use crate::shard::Term;
-use crate::slot_map::{Keys, Terms};
+use crate::slot_map::Terms;
+
+/// Data files are rarely older than this many changes of the shard.
+const FORMER_SHARDS_MAX: usize = 8;
 
 impl Cluster {
     // ---- this node becomes a primary
@@ -71,14 +74,17 @@ impl Cluster {
         self.slot_states.step_down();
         let known = self.slot_states.map().terms().of(self.me().shard);
         let Some(term) = term.filter(|&term| term >= known) else { return };
-        if self.slot_states.has_foreign_log() {
+        if self.slot_states.shard_of_foreign_log().is_some() {
             self.leaving = Leaving::default();
         }
+        let is_start = !std::mem::replace(&mut self.ownership.has_had_role, true);
+        let has_old_files = is_start && self.discard_keys_of_old_files();
         let nonce = self.rng.next_u64();
         self.with_slot_map(env, |states, cx| states.lead(term, nonce, cx));
         self.log_imports();
-        let is_start = !std::mem::replace(&mut self.ownership.has_had_role, true);
-        self.account_for_keys(is_start && !self.role.has_members(), env);
+        if !has_old_files {
+            self.account_for_keys(is_start && !self.role.has_members(), env);
+        }
     }
 
     // ---- another node has won a term
@@ -244,6 +250,8 @@ impl Cluster {
 
     /// Moves this node to another shard. This node forgets the members of its former shard.
     pub(super) fn join_shard(&mut self, shard: ShardId) {
+        self.ownership.former_shards.insert(0, self.peers.nodes.me().shard);
+        self.ownership.former_shards.truncate(FORMER_SHARDS_MAX);
         self.with_role(|role, cx| role.enter_shard(shard, cx));
         self.store.note_new_shard();
         self.slot_states.join(shard);
@@ -270,11 +278,8 @@ impl Cluster {
 
     /// Moves this node to a shard of its own, and deletes its keys in slices.
     pub(super) fn leave_shard_with_keys(&mut self, env: Env) {
-        self.found_empty_shard(self.settings.is_group(), env);
-        if !self.settings.is_group() {
-            self.slot_states.relabel(&all_slots().collect(), Keys::Discarded);
-            self.update_slots();
-        }
+        self.found_empty_shard(false, env);
+        self.discard_keys_of_others();
     }
 
     // ---- nodes are forgotten
@@ -306,6 +311,8 @@ impl Cluster {
         self.leaders.forget_terms();
         self.store.reset(&mut self.out);
         self.found_empty_shard(was_replica, env);
+        // An operator may now bring back the data files of any shard.
+        self.ownership.former_shards.clear();
         self.slot_states.reset(self.me().shard);
         self.update_slots();
         if kind == ResetKind::Hard {

@@ -303,9 +303,9 @@ impl SlotStates {
         self.change(SlotMap::on_log_dropped);
     }
 
-    /// Whether the log belongs to another shard than this node.
-    pub(super) fn has_foreign_log(&self) -> bool {
-        self.stray.is_some()
+    /// The shard of the log, if that is not the shard of this node.
+    pub(super) fn shard_of_foreign_log(&self) -> Option<ShardId> {
+        self.stray.as_ref().map(|&(shard, _)| shard)
     }
 
     /// The entry for a snapshot of the keys, and the shard whose log it is.

@@ -56,6 +56,8 @@ pub(crate) struct Additions {
     /// The last addresses of the nodes with the flag NOADDR, whose lines have no address. A node
     /// that replaces such a node is recognized by the address.
     pub lost_addresses: Vec<LostAddress>,
+    /// The shards whose keys this node has given up, although its data files may still have them.
+    pub former_shards: Vec<ShardId>,
     pub first_place: Option<FirstPlace>,
     pub affiliation: Affiliation,
     /// A text that only the autopilot reads.

@@ -203,7 +203,7 @@ fn a_lost_shard_is_replaced_only_on_request() {
 
 #[test]
 fn half_moved_slots_are_completed() {
-    for_each_seed(0..4, |seed| {
+    for_each_seed(0..5, |seed| {
         let scenario = Scenario::founded(seed, 2, 1, ["", QUORUM][seed as usize % 2]);
         scenario.fill("{b}", 230);
         let source = scenario.owner(SLOT).unwrap();
@@ -213,8 +213,8 @@ fn half_moved_slots_are_completed() {
         set_slot(target, format!("IMPORTING {}", scenario.id(source)));
         set_slot(source, format!("MIGRATING {}", scenario.id(target)));
         scenario.order(source, &format!("MIGRATE {} {PORT} {{b}}7 0 500", address(target).ip()));
-        if seed % 4 >= 2 {
-            set_slot(source, "STABLE".into());
+        if let Some(closed) = [None, Some(source), Some(target)][seed as usize / 2 % 3] {
+            set_slot(closed, "STABLE".into());
         }
         scenario.run_until("the slot moves", PATIENCE, || scenario.owner(SLOT) == Some(target));
         assert_eq!(scenario.count_keys("{b}"), 230);
@@ -398,5 +398,27 @@ fn cluster_leave_is_on_the_disk_before_its_reply() {
         scenario.stop(2, Crash::PowerLoss);
         scenario.start(2);
         scenario.wait_until_settled(2);
+    });
+}
+
+/// A replica becomes a spare, and restarts with the data files from before that.
+#[test]
+fn a_spare_deletes_the_keys_of_its_former_shard_after_a_restart() {
+    for_each_seed(0..3, |seed| {
+        let group = "cluster-enabled no\nfailover-group shop";
+        let scenario = Scenario::founded(seed, 1, 2, [QUORUM, "", group][seed as usize % 3]);
+        scenario.fill("{b}", 10);
+        scenario.run_for(ms(100));
+        let leaver = (0..3).find(|&node| !scenario.is_primary(node)).unwrap();
+        let files = simulated::host(leaver, |host| host.disk.clone());
+        scenario.order(scenario.owner(SLOT).unwrap(), "DEL {b}0");
+        scenario.order(leaver, "CLUSTER LEAVE");
+        assert!(simulated::run_until(simulated::now() + PATIENCE, || scenario.is_primary(leaver)));
+        scenario.stop(leaver, Crash::Kill);
+        scenario.restore_data_files(leaver, files);
+        scenario.start(leaver);
+        let has_left = || scenario.cluster(leaver, |it| it.peers.has_left_cluster());
+        scenario.run_until("the leave", PATIENCE, has_left);
+        assert_eq!(scenario.count_keys("{b}"), 9);
     });
 }
