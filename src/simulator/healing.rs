@@ -12,7 +12,8 @@ use super::plan::{Persistence, Plan};
 use super::workload::{Client, History};
 use super::{Nodes, Reply, ask, ms, sleep, tasks};
 use crate::autopilot::Activity;
-use crate::cluster::NodeFlags;
+use crate::base::limits::SLOTS;
+use crate::cluster::{Cluster, NodeFlags, Service, SlotSet};
 use crate::io::simulated::net::{self, Defect, Link};
 use crate::io::simulated::{self, Crash, HostId};
 use crate::server::Node;
@@ -52,7 +53,50 @@ pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result
 
 async fn settle(nodes: &Nodes, client: &mut Client) -> Result<(), Finding> {
     eventually(async || check_autopilot(nodes)).await?;
-    converge(nodes, client).await
+    converge(nodes, client).await?;
+    let with_tables = |why| not_healed(format!("{why}{}", node_tables(nodes)));
+    eventually(async || check_owners(nodes).map_err(with_tables)).await
+}
+
+/// Exactly one primary serves each slot, and each node sends its clients there. The autopilot also
+/// leaves no slot open.
+fn check_owners(nodes: &Nodes) -> Result<(), String> {
+    let (mut owners, mut served) = (Vec::new(), SlotSet::default());
+    for_each_cluster(nodes, |cluster| {
+        if cluster.me().is_replica() {
+            return Ok(());
+        }
+        let slots = cluster.slot_states.select(|state| state.service == Service::Served);
+        if served.intersects(&slots) {
+            return Err("serves a slot of another primary");
+        }
+        served.add(&slots);
+        owners.push((cluster.me().id, slots));
+        let open = cluster.slots().migrating().len() + cluster.slots().importing().len();
+        if open > 0 && cluster.settings.has_seeds() { Err("has an open slot") } else { Ok(()) }
+    })?;
+    owners.retain(|(_, slots)| !slots.is_empty());
+    for_each_cluster(nodes, |cluster| {
+        let shown = |id| cluster.slots().owned_by(cluster.nodes().find(id)?);
+        if served.len() < SLOTS {
+            Err("has a slot that nobody serves")
+        } else if owners.iter().any(|(id, slots)| shown(id) != Some(slots)) {
+            Err("names a wrong owner")
+        } else {
+            Ok(())
+        }
+    })
+}
+
+/// Applies a check to each deployed node that has the cluster bus.
+fn for_each_cluster(
+    nodes: &Nodes,
+    mut check: impl FnMut(&Cluster) -> Result<(), &'static str>,
+) -> Result<(), String> {
+    nodes.deployed().into_iter().try_for_each(|node| {
+        let result = nodes.look(node, |it| it.core.cluster.as_deref().map_or(Ok(()), &mut check));
+        result.unwrap_or(Err("does not run")).map_err(|why| format!("node {node} {why}"))
+    })
 }
 
 /// Each node with seeds knows exactly the deployed nodes, and its autopilot has nothing to do.

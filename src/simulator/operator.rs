@@ -94,23 +94,32 @@ async fn try_reshard(
     };
     open(target.node, format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id)).await?;
     open(source.node, format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id)).await?;
-    let mut db = 0;
-    while db < databases {
-        let request = format!("CLUSTER GETKEYSINSLOT {slot} {}", 1 + rng.below(30));
-        let keys = order_in(source.node, db, &request).await?;
-        if keys.elements().is_empty() {
-            db += 1;
-            continue;
+    for db in 0..databases {
+        while move_some_keys(rng, slot, [source.node, target.node], db).await? {
+            sleep(ms(rng.below(100))).await;
         }
-        let keys: Vec<String> = keys.elements().iter().map(Reply::to_string).collect();
-        let (ip, keys) = (address(target.node).ip(), keys.join(" "));
-        let migrate = format!("MIGRATE {ip} {PORT} '' {db} 500 REPLACE KEYS {keys}");
-        order_in(source.node, db, &migrate).await?;
-        sleep(ms(rng.below(100))).await;
     }
     let finish = format!("CLUSTER SETSLOT {slot} NODE {}", target.id);
     order(target.node, &finish).await?;
     order(source.node, &finish).await.map(drop)
+}
+
+/// Sends one MIGRATE for an open slot. Returns false if the source has no key left.
+pub async fn move_some_keys(
+    rng: &mut Rng,
+    slot: u16,
+    [source, target]: [HostId; 2],
+    db: usize,
+) -> io::Result<bool> {
+    let request = format!("CLUSTER GETKEYSINSLOT {slot} {}", 1 + rng.below(30));
+    let keys = order_in(source, db, &request).await?;
+    if keys.elements().is_empty() {
+        return Ok(false);
+    }
+    let keys: Vec<String> = keys.elements().iter().map(Reply::to_string).collect();
+    let (ip, keys) = (address(target).ip(), keys.join(" "));
+    order_in(source, db, &format!("MIGRATE {ip} {PORT} '' {db} 500 REPLACE KEYS {keys}")).await?;
+    Ok(true)
 }
 
 /// Moves the slot of a tag in one piece to the shard of the slot `anchor`, with either grammar. The

@@ -216,7 +216,13 @@ impl Plan {
         match anomaly {
             Anomaly::LostWrite | Anomaly::VanishedWrite | Anomaly::StaleRead => keeps_writes,
             // The keys of a transaction move one by one, and each shard can lose its part.
-            Anomaly::PartialTransaction => keeps_writes || !self.faults.contains(&Fault::Reshard),
+            Anomaly::PartialTransaction => {
+                keeps_writes
+                    || !self
+                        .faults
+                        .iter()
+                        .any(|it| matches!(it, Fault::Reshard | Fault::HalfReshard))
+            }
             Anomaly::TwoOwners
             | Anomaly::LostPromise
             | Anomaly::ReturnedKey

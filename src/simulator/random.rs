@@ -202,12 +202,14 @@ fn scaling() {
     });
 }
 
-/// The autopilot adds a shard or a spare, and removes it again.
+/// The autopilot adds a shard or a spare, and removes it again. In each third run, it also
+/// completes half-moved slots.
 #[test]
 fn resizing() {
     for_each_seed(1..2, |seed| {
         let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
-        check(topology, &[Fault::Resize], seed);
+        let work = [Fault::Resize, Fault::HalfReshard];
+        check(topology, if seed % 3 == 0 { &work } else { &work[..1] }, seed);
     });
 }
 

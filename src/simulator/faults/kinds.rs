@@ -54,6 +54,8 @@ pub enum Fault {
     Save,
     ManualFailover,
     Reshard,
+    /// The operator begins to move a slot key by key, and leaves the rest to the autopilot.
+    HalfReshard,
     /// An atomic slot migration.
     Migration,
     /// The first shard gives all its slots away in one migration, or gets them back.
@@ -161,7 +163,8 @@ impl Fault {
 
     /// Whether an operator does this, at the same time as the other faults.
     pub fn is_work(self) -> bool {
-        self.needs_fixed_shards() || matches!(self, ManualFailover | MoreAcks | Resize | Library)
+        self.needs_fixed_shards()
+            || matches!(self, ManualFailover | HalfReshard | MoreAcks | Resize | Library)
     }
 
     /// Whether the autopilot would undo this work.

@@ -33,6 +33,8 @@ pub struct Operator {
     is_resizing: Cell<bool>,
     /// The shard of each tag: an index into `ANCHORS`. `None` while its slot moves.
     shards: RefCell<[Option<usize>; TAGS.len()]>,
+    /// The slots of [`Fault::HalfReshard`]. A second move of an open slot could hide its keys.
+    opened: RefCell<BTreeSet<u16>>,
     libraries: RefCell<Vec<String>>,
 }
 
@@ -45,6 +47,7 @@ impl Operator {
             is_replacing: false.into(),
             is_resizing: false.into(),
             shards: TAGS.map(|it| Some(usize::from(Slot::of_key(it.as_bytes()).0 > 5460))).into(),
+            opened: RefCell::default(),
             libraries: RefCell::default(),
         }
     }
@@ -61,6 +64,7 @@ impl Operator {
             }
             Fault::ManualFailover => _ = order(node, "CLUSTER FAILOVER").await,
             Fault::Reshard | Fault::Migration => self.move_slot(work, rng).await,
+            Fault::HalfReshard => _ = self.move_slot_halfway(rng).await,
             Fault::Scale => self.scale_first_shard(rng).await,
             Fault::NewReplica => self.add_replica(rng).await,
             Fault::MoveReplica => {
@@ -115,6 +119,19 @@ impl Operator {
             _ => operator::reshard(&self.nodes, rng, slot, anchors).await,
         }
         self.shards.borrow_mut()[tag] = Some(target);
+    }
+
+    async fn move_slot_halfway(&self, rng: &mut Rng) -> io::Result<()> {
+        let slot = Slot::of_key(pick(rng, self.plan.tags()).as_bytes()).0;
+        let anchor = rng.below(SLOTS as u64) as u16;
+        let source = operator::owner(&self.nodes, rng, slot).await?;
+        let target = operator::owner(&self.nodes, rng, anchor).await?;
+        if source == target || !self.opened.borrow_mut().insert(slot) {
+            return Ok(());
+        }
+        order(target.node, &format!("CLUSTER SETSLOT {slot} IMPORTING {}", source.id)).await?;
+        order(source.node, &format!("CLUSTER SETSLOT {slot} MIGRATING {}", target.id)).await?;
+        operator::move_some_keys(rng, slot, [source.node, target.node], 0).await.map(drop)
     }
 
     async fn add_replica(&self, rng: &mut Rng) {
