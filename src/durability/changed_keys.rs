@@ -45,6 +45,11 @@ impl ChangedKeys {
         self.index.get(&hash).copied()
     }
 
+    /// The turns of the oldest change and of the newest change.
+    pub fn outer_turns(&self) -> impl Iterator<Item = u64> {
+        self.list.front().into_iter().chain(self.list.back()).map(|change| change.turn)
+    }
+
     /// Forgets the changes of all turns up to `turn`.
     pub fn forget_up_to(&mut self, turn: u64) {
         let count = self.list.partition_point(|change| change.turn <= turn);

@@ -22,6 +22,12 @@
 //! only when the log has its deletion: the next primary may have another clock. `due_keys` decides
 //! about reads on a replica that lacks this deletion.
 //!
+//! Invariants ([`Durability::check`]):
+//! - Turns are committed in order, and only after their end.
+//! - The commit of the whole log ends each wait. So the last ended turn is committed or listed, and
+//!   no listed turn ends beyond the log.
+//! - A key counts as changed only until its turn is committed.
+//!
 //! This file notes what a reply reveals. `release` ends the waits, and `quorum` counts replicas.
 //! `readiness` decides about requests that arrive while a shard cannot commit.
 
@@ -235,6 +241,19 @@ impl Durability {
         }
         self.is_awaited = true;
         self.turn
+    }
+
+    /// Asserts the invariants at the end of a turn.
+    pub fn check(&self, log: &Log) {
+        assert!(self.committed_turn.max(self.submitted_turn) < self.turn, "the turn still runs");
+        assert!(self.uncommitted.iter().is_sorted_by(|a, b| a.0 < b.0), "turns end in order");
+        let is_in_log = self.uncommitted.iter().all(|&(_, end)| end <= log.end());
+        assert!(is_in_log, "the commit point can reach the end of each turn");
+        let listed = self.uncommitted.back().map_or(0, |&(turn, _)| turn);
+        let last = if self.is_awaited { self.turn } else { listed.max(self.committed_turn) };
+        assert!(last >= self.keyless_turn.max(self.turn - 1), "a commit ends each wait");
+        let is_pending = |turn| self.committed_turn < turn && turn <= last;
+        assert!(self.changed.outer_turns().all(is_pending), "a changed key awaits a commit");
     }
 }
 

@@ -62,6 +62,7 @@ impl Durability {
     }
 
     pub(super) fn commit_turn(&mut self, turn: u64) {
+        assert!(turn < self.turn, "the running turn may get further changes");
         self.uncommitted.drain(..self.uncommitted.partition_point(|&(it, _)| it <= turn));
         self.committed_turn = self.committed_turn.max(turn);
         self.changed.forget_up_to(turn);

@@ -150,6 +150,7 @@ impl Migration {
     }
 
     fn keep(&mut self, kept: Kept) {
+        assert_eq!(kept.connection.unsent(), 0, "a later call would send the rest of a request");
         if self.kept.len() >= MIGRATE_SOCKETS_MAX {
             self.kept.remove(0);
         }

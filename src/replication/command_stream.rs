@@ -18,7 +18,7 @@ pub(super) struct CommandStream {
     /// The end of the log when the primary last asked for an acknowledgement.
     asked: u64,
     /// The greatest offset that this replica has confirmed on this connection.
-    confirmed: u64,
+    pub(super) confirmed: u64,
 }
 
 /// The reason for an acknowledgement.

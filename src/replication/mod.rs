@@ -8,11 +8,13 @@
 //! The connections of replicas and of the primary are clients of the server. [`Replication`] says
 //! what to send, takes what has arrived, and asks for everything else with an [`Action`].
 //!
-//! Invariants:
+//! Invariants ([`Replication::check`] asserts what one node can see of them):
 //! - The log of a replica has exactly the commands of its primary that have taken effect.
 //! - PSYNC, the files and the cluster use a replica's ID and offset only in [`DataState::Exact`].
 //! - The log has each byte that a session still needs, in memory or in a temporary file. All
 //!   sessions end before the log begins at another offset.
+//! - A session waits only for a snapshot that is being made.
+//! - A replica confirms no more than its log has.
 //! - A snapshot of the primary gets the name of the RDB file only after its load.
 //!
 //! | file | job |
@@ -341,6 +343,33 @@ impl Replication {
 
     pub fn take_ack_waiters(&mut self) -> Vec<ClientId> {
         std::mem::take(&mut self.ack_waiters)
+    }
+
+    /// Asserts the invariants at the end of a turn.
+    pub fn check(&self, log: &Log) {
+        for session in &self.sessions {
+            assert!(log.has_backlog(), "the log is kept while there are replicas");
+            assert!(!self.lacks_data(), "a node without its data has no replicas");
+            session.check(&self.kept_log(log), self.snapshot.as_ref());
+        }
+        if self.former_link.is_some() {
+            // The second half of a change of the role follows in the next turn.
+            return;
+        }
+        assert_eq!(log.is_copy(), self.is_replica(), "only a primary adds to its log");
+        assert!(self.restricts || !self.is_replica(), "the gates guard a replica");
+        match self.link().map(|link| &link.state) {
+            None => {
+                let is_whole = matches!(self.data, DataState::Unrelated | DataState::Exact);
+                assert!(is_whole, "the ID of a primary names its data");
+            }
+            Some(primary_link::State::Up { stream, .. }) => {
+                let is_copy = matches!(self.data, DataState::Exact | DataState::Diverged);
+                assert!(is_copy && log.has_backlog(), "commands follow a synchronization");
+                assert!(stream.confirmed <= log.end(), "the log has all that is confirmed");
+            }
+            Some(_) => {}
+        }
     }
 
     /// Call this when the connection of any client has ended.

@@ -3,10 +3,11 @@
 //! the same log, each at its own speed.
 
 use std::io::{self, Read};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
-use super::send_snapshot::Pace;
+use super::send_snapshot::{Pace, SharedSnapshot};
 use super::spool::Spool;
 use super::{Action, Env, Replication};
 use crate::base::limits::SYNC_CHUNK_BYTES;
@@ -141,6 +142,7 @@ impl Session {
 
     /// Sends the log from the offset `next` on, without a snapshot.
     pub(super) fn resume(&mut self, next: u64, log: &Log) {
+        assert!(next <= log.end(), "a replica that is ahead needs a snapshot");
         (self.state, self.next) = (State::SendsLog, Some(next));
         (self.has_loaded, self.has_caught_up) = (true, next >= log.start());
     }
@@ -294,6 +296,23 @@ impl Session {
             self.output.push_shared(piece);
         }
         Ok(true)
+    }
+
+    /// Asserts that the next bytes for the replica exist, or are being made. `kept` has the offsets
+    /// that the log can still send.
+    pub(super) fn check(&self, kept: &RangeInclusive<u64>, snapshot: Option<&SharedSnapshot>) {
+        assert!(self.next.is_none_or(|next| kept.contains(&next)), "the log has the next byte");
+        match (&self.state, snapshot) {
+            (State::WaitsForSnapshot, _) => assert_eq!(self.next, None, "no snapshot has begun"),
+            (State::WaitsForFile, Some(&SharedSnapshot::File { offset, .. })) => {
+                assert!(self.next.is_none_or(|next| next == offset), "the log follows the file");
+            }
+            (State::SendsStream { .. }, Some(SharedSnapshot::Stream { .. })) => {}
+            (State::WaitsForFile | State::SendsStream { is_complete: false, .. }, _) => {
+                panic!("a replica waits for a snapshot that nobody makes");
+            }
+            _ => {}
+        }
     }
 
     /// The kind of synchronization, if the replica has exceeded `repl-timeout`.

@@ -92,6 +92,9 @@ impl EventLoop {
         self.unless_busy(core, |_, core| core.snapshots.step(&mut core.keyspace));
         self.unless_busy(core, Self::feed_syncing_replicas);
         self.always(core, |_, core| release_memory(core));
+        if cfg!(debug_assertions) {
+            self.unless_busy(core, |_, core| check_invariants(core));
+        }
         if let Lifecycle::Exiting(code) = core.lifecycle {
             self.finish(core);
             core.lifecycle = Lifecycle::Exited(code);
@@ -246,6 +249,14 @@ impl EventLoop {
 fn wake_cluster(core: &mut Core) {
     if let Some(cluster) = &mut core.cluster {
         cluster.wake(core.now.ms());
+    }
+}
+
+fn check_invariants(core: &Core) {
+    core.replication.check(&core.log);
+    core.durability.check(&core.log);
+    if let Some(cluster) = &core.cluster {
+        core.migration.slots.check(cluster, &core.log, &core.clients);
     }
 }
 

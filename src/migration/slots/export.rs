@@ -17,6 +17,7 @@ use crate::base::text::strerror;
 use crate::clients::{ClientId, Clients};
 use crate::cluster::{Cluster, GiveOutcome, MigrationId, NodeId, SlotSet};
 use crate::io::net::Established;
+use crate::log::Log;
 use crate::rdb::{WriteOptions, dump};
 use crate::replication::replica_output_limit;
 use crate::resp::{Args, write_command};
@@ -362,6 +363,22 @@ impl Export {
         fail("Slots are no longer owned by myself")
     }
 
+    /// Asserts that no change of the slots can miss the target.
+    pub(super) fn check(&self, facts: &Facts, log: &Log, clients: &Clients) {
+        let Export::Open(link) = self else { return };
+        let sent = [link.snapshot_bytes, link.confirmed_bytes, link.asked_bytes, facts.bytes];
+        assert!(sent.is_sorted(), "the target confirms only bytes that are sent");
+        let has_begun = !matches!(link.stage, Stage::WaitsToSnapshot);
+        assert_eq!(link.changes.is_some(), has_begun, "the changes begin with the snapshot");
+        if let Some(Changes { next, .. }) = &link.changes {
+            let is_kept = log.has_exports() && (log.start()..=log.end()).contains(next);
+            assert!(is_kept, "the log has each unread change");
+        }
+        if let Stage::Paused { .. } = link.stage {
+            assert!(clients.pause().mode().is_some(), "no client writes after PAUSED");
+        }
+    }
+
     /// Releases what an ending job holds.
     pub(super) fn stop(&mut self, facts: &Facts, outcome: &Outcome, env: &mut Env<'_>) {
         match self {
@@ -604,6 +621,8 @@ impl Link {
             && env.may_move_slots();
         let target = if is_due { env.cluster.nodes().find(&facts.target) } else { None };
         let Some(target) = target else { return Flow::Continue(false) };
+        let has_read_all = self.changes.as_ref().is_some_and(|it| it.next == env.log.end());
+        assert!(has_read_all && self.waiting_bytes() == 0, "the target has each change");
         let (cluster, env) = env.cluster_and_env();
         match cluster.give_slots(target, &facts.slots, env) {
             true => Flow::Continue(true),

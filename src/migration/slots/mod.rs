@@ -17,6 +17,12 @@
 //! - Valkey knows no gives. As a target it claims the slots, and as a source it yields to a claim.
 //! - Hidden keys that no migration needs are removed, whatever has left them behind (`trim.rs`).
 //!
+//! Invariants ([`SlotMigrations::check`]):
+//! - A slot is in at most one export.
+//! - The log has each change that an export has not read.
+//! - A source gives only while writes are paused, and when it has sent each change of the slots.
+//! - The slots of an open import are hidden, and a running job will close that import.
+//!
 //! | file | job |
 //! |---|---|
 //! | `job.rs` | what both ends know about a migration, for the status commands |
@@ -284,6 +290,25 @@ impl SlotMigrations {
             State::Import(import) => Some((&job.facts, import)),
             _ => None,
         })
+    }
+
+    /// Asserts the invariants at the end of a turn.
+    pub fn check(&self, cluster: &Cluster, log: &Log, clients: &Clients) {
+        for (at, job) in self.running.iter().enumerate() {
+            let State::Export(export) = &job.state else { continue };
+            export.check(&job.facts, log, clients);
+            let overlaps = |other: &Job| {
+                other.operation() == Operation::Export
+                    && other.facts.slots.intersects(&job.facts.slots)
+            };
+            assert!(!self.running[..at].iter().any(overlaps), "a slot has one export");
+        }
+        let states = &cluster.slot_states;
+        for open in states.imports().iter().filter(|open| states.is_receiving(open.id)) {
+            let mut jobs = self.imports().filter(|(_, import)| matches!(import, Import::Open(_)));
+            assert!(jobs.any(|(facts, _)| facts.id == open.id), "an open import has a job");
+            assert!(states.all(&open.slots, |it| it.is_hidden()), "arriving keys are hidden");
+        }
     }
 
     /// Whether the next turn has work that no event announces.
