@@ -8,8 +8,8 @@ use crate::cluster::routing::{Open, Row};
 use crate::cluster::slot_states::{span_of, to_set, to_slots};
 use crate::cluster::wire::message::Message;
 use crate::cluster::{
-    Action, Cluster, Env, Epoch, KeyState, LogProgress, NodeFlags, NodeIndex, Service, ShardId,
-    SlotKeys, SlotSet, SlotStates, Todo, Urgency,
+    Action, Cluster, Env, Epoch, KeyState, LinkId, LogProgress, NodeFlags, NodeIndex, Service,
+    ShardId, SlotKeys, SlotSet, SlotStates, Todo, Urgency,
 };
 use crate::keyspace::{Slot, all_slots};
 use crate::slot_map::{
@@ -403,6 +403,21 @@ impl Cluster {
         if digest != own && self.ownership.sent_maps < MAPS_PER_TICK_MAX {
             self.ownership.sent_maps += 1;
             self.send_map(sender, true);
+        }
+    }
+
+    /// After FORGET or half a handshake, a node knows this node, but is unknown here. It still
+    /// redirects clients, so it must follow the owners, as in Redis. A handshake that is under way
+    /// needs no map, and all strangers together get one map between two cron runs.
+    pub(super) fn on_digest_of_stranger(&mut self, link: LinkId, digest: u64, now_ms: u64) {
+        let created_ms = self.peers.links().get(link).map_or(now_ms, |link| link.created_ms);
+        if now_ms.saturating_sub(created_ms) > self.settings.node_timeout_ms
+            && self.ownership.sent_maps == 0
+            && digest != self.slot_states.map_digest(&self.leaders, &self.peers.nodes)
+        {
+            self.ownership.sent_maps += 1;
+            let message = self.slot_states.map_message(false, &self.leaders, self.nodes());
+            self.peers.send([link], self.peers.packet_of(&message));
         }
     }
 

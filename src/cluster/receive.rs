@@ -73,6 +73,13 @@ impl Cluster {
             (None, Body::Fail(about)) => {
                 log::info!("Ignoring FAIL of unknown node {} about {about}", header.sender);
             }
+            (None, Body::Heartbeat { kind: Heartbeat::Ping, extensions, .. }) => {
+                for extension in &extensions {
+                    if let Extension::MapDigest(digest) = *extension {
+                        self.on_digest_of_stranger(link, digest, env.now_ms);
+                    }
+                }
+            }
             (None, _) => {}
         }
     }

@@ -116,3 +116,22 @@ fn a_new_node_learns_the_slots_of_a_dead_primary_from_its_replica() {
         scenario.run_until("the owner is known", 10 * TIMEOUT, || owner() == Some(dead));
     });
 }
+
+#[test]
+fn a_node_that_no_other_node_knows_still_follows_the_owners() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 2, 0, "");
+        let (stranger, target) = (scenario.add_host(""), scenario.id(1));
+        scenario.start(stranger);
+        scenario.meet(stranger, 0);
+        scenario.wait_for_agreement();
+        scenario.order(0, &format!("CLUSTER FORGET {}", scenario.id(stranger)));
+        let has_forgotten = || scenario.cluster(1, |it| it.nodes().len() == 2);
+        scenario.run_until("the forgetting", PATIENCE, has_forgotten);
+        scenario.order(0, &format!("CLUSTER MIGRATESLOTS SLOTSRANGE 0 0 NODE {target}"));
+        let knows = || {
+            scenario.cluster(stranger, |it| it.slots().owner(Slot(0)) == it.nodes().find(&target))
+        };
+        scenario.run_until("the new owner is known", 10 * TIMEOUT, knows);
+    });
+}
