@@ -19,7 +19,9 @@ use crate::slot_map::{
 
 /// A node sends its whole map at most this often between two cron runs. After many failovers at
 /// once, most heartbeats show another map.
-const MAPS_PER_TICK_MAX: u32 = 4;
+const MAPS_PER_TICK_MAX: usize = 4;
+/// A map of scattered slots counts as one more map for each this many ranges.
+const RANGES_PER_MAP: usize = 256;
 /// Requests wait at most this long for a slot whose owner is about to change.
 const WAIT_MS: u64 = 1000;
 
@@ -32,8 +34,8 @@ pub(super) struct Ownership {
     pub has_had_role: bool,
     /// The last shards that this node has left, the newest first.
     pub former_shards: Vec<ShardId>,
-    /// The whole maps that were sent since the last cron run.
-    sent_maps: u32,
+    /// The whole maps that were sent lately. Each cron run subtracts [`MAPS_PER_TICK_MAX`].
+    sent_maps: usize,
     /// The shard that has got the last slots of this shard. This node joins it.
     pub heir: Option<ShardId>,
     /// When a slot was last given from or to this shard, on the clock for leases.
@@ -263,7 +265,7 @@ impl Cluster {
     }
 
     pub(super) fn slots_cron(&mut self, env: Env) {
-        self.ownership.sent_maps = 0;
+        self.ownership.sent_maps = self.ownership.sent_maps.saturating_sub(MAPS_PER_TICK_MAX);
         self.follow_successor();
         if self.router().is_replaced() && self.peers.nodes.len() == 1 {
             self.begin_own_term();
@@ -399,9 +401,9 @@ impl Cluster {
     pub(super) fn on_map_digest(&mut self, sender: NodeIndex, digest: u64) {
         self.peers.nodes[sender].map_digest = Some(digest);
         self.update_slots();
-        let own = self.slot_states.map_digest(&self.leaders, &self.peers.nodes);
+        let own = self.slot_states.map_digest();
         if digest != own && self.ownership.sent_maps < MAPS_PER_TICK_MAX {
-            self.ownership.sent_maps += 1;
+            self.ownership.sent_maps += 1 + self.slot_states.map_len() / RANGES_PER_MAP;
             self.send_map(sender, true);
         }
     }
@@ -413,9 +415,9 @@ impl Cluster {
         let created_ms = self.peers.links().get(link).map_or(now_ms, |link| link.created_ms);
         if now_ms.saturating_sub(created_ms) > self.settings.node_timeout_ms
             && self.ownership.sent_maps == 0
-            && digest != self.slot_states.map_digest(&self.leaders, &self.peers.nodes)
+            && digest != self.slot_states.map_digest()
         {
-            self.ownership.sent_maps += 1;
+            self.ownership.sent_maps += 1 + self.slot_states.map_len() / RANGES_PER_MAP;
             let message = self.slot_states.map_message(false, &self.leaders, self.nodes());
             self.peers.send([link], self.peers.packet_of(&message));
         }

@@ -124,7 +124,7 @@ impl Cluster {
         if self.peers.has_actions() {
             let outline = Outline {
                 header: self.header(),
-                map_digest: self.slot_states.map_digest(&self.leaders, &self.peers.nodes),
+                map_digest: self.slot_states.map_digest(),
                 slots: self.routing.slots(),
                 gossip_percent: self.settings.gossip_percent,
             };
@@ -241,7 +241,7 @@ impl Cluster {
     /// if this node knows a later epoch by now.
     fn send_vote(&mut self, Vote { candidate, epoch, known }: Vote) {
         let Some(index) = self.peers.nodes.find(&candidate) else { return };
-        let digest = self.slot_states.map_digest(&self.leaders, &self.peers.nodes);
+        let digest = self.slot_states.map_digest();
         let node = &self.peers.nodes[index];
         // The winner must know the members and the moves that its voters know.
         let mut news = Vec::new();

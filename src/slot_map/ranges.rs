@@ -2,14 +2,14 @@
 //! [`Ranges`] are equal exactly if they give each slot the same value.
 
 use std::collections::BTreeMap;
-use std::iter::once;
+use std::iter::{from_fn, once};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The number of hash slots.
 pub const SLOTS: u16 = 16_384;
 
-/// [`Ranges::set_all`] sets up to this many ranges one by one.
+/// Up to this number, ranges are faster handled one by one.
 const FEW_RANGES: usize = 4;
 
 /// One or more consecutive slots.
@@ -92,22 +92,33 @@ impl<T> Ranges<T> {
         self.0.iter().map(|(span, value)| (*span, value))
     }
 
-    /// The parts of the ranges that lie in `outer`.
-    fn clip(&self, outer: Span) -> impl Iterator<Item = (Span, &T)> {
-        let rest = self.0[self.index_of(outer.first)..].iter();
-        rest.take_while(move |(span, _)| span.first <= outer.last).map(move |(span, value)| {
-            (Span { first: span.first.max(outer.first), last: span.last.min(outer.last) }, value)
-        })
-    }
-
     /// The slots that have a value in both maps, with both values.
     pub fn zip<'a, U>(
         &'a self,
         other: &'a Ranges<U>,
     ) -> impl Iterator<Item = (Span, &'a T, &'a U)> {
-        self.iter().flat_map(|(outer, left)| {
-            other.clip(outer).map(move |(span, right)| (span, left, right))
+        let (mut left, mut right) = (&self.0[..], &other.0[..]);
+        from_fn(move || {
+            loop {
+                let ((a, a_value), (b, b_value)) = (left.first()?, right.first()?);
+                let (first, last) = (a.first.max(b.first), a.last.min(b.last));
+                let next = first.max(last + 1);
+                (left, right) = (skip_to(left, next), skip_to(right, next));
+                if first <= last {
+                    return Some((Span { first, last }, a_value, b_value));
+                }
+            }
         })
+    }
+
+    /// The number of ranges.
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Drops the values that fail `test`.
+    pub fn retain(&mut self, test: impl Fn(&T) -> bool) {
+        self.0.retain(|(_, value)| test(value));
     }
 
     /// Converts each value, and leaves out the slots for which `convert` returns `None`.
@@ -132,6 +143,12 @@ impl<T> Ranges<T> {
     fn index_of(&self, slot: u16) -> usize {
         self.0.partition_point(|(span, _)| span.last < slot)
     }
+}
+
+/// The ranges that end at `slot` or later. The first of them is mostly near the front.
+fn skip_to<T>(ranges: &[(Span, T)], slot: u16) -> &[(Span, T)] {
+    let near = ranges.iter().take(FEW_RANGES).position(|(span, _)| span.last >= slot);
+    &ranges[near.unwrap_or_else(|| ranges.partition_point(|(span, _)| span.last < slot))..]
 }
 
 impl<T: PartialEq> Ranges<T> {
@@ -237,16 +254,18 @@ impl<T: Serialize + Ord> Serialize for Ranges<T> {
 impl<'de, T: Deserialize<'de> + Clone + PartialEq> Deserialize<'de> for Ranges<T> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         let invalid = || de::Error::custom("invalid ranges of slots");
+        let groups = Vec::<Group<T>>::deserialize(input)?;
         let mut ranges = Vec::new();
-        for Group { slots, value } in Vec::<Group<T>>::deserialize(input)? {
+        for Group { slots, value } in &groups {
             if ranges.len() + slots.len() > usize::from(SLOTS) {
                 return Err(invalid());
             }
-            for (first, last) in slots {
-                ranges.push((Span::new(first, last).ok_or_else(invalid)?, value.clone()));
+            for &(first, last) in slots {
+                ranges.push((Span::new(first, last).ok_or_else(invalid)?, value));
             }
         }
         ranges.sort_by_key(|(span, _)| span.first);
+        let ranges = ranges.into_iter().map(|(span, value)| (span, value.clone()));
         Ranges::parse(ranges).ok_or_else(invalid)
     }
 }

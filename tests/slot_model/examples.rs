@@ -105,6 +105,7 @@ fn ranges_behave_like_an_array() {
             }
             ranges.set_all(&change);
             assert_eq!(edges.map(|slot| ranges.get(slot).copied()), array);
+            assert_eq!(ranges.within(&change.select(|_| true)), change);
             let gaps = ranges.complement();
             assert_eq!(edges.map(|slot| gaps.get(slot).is_some()), array.map(|it| it.is_none()));
             let merged = Ranges::parse(ranges.iter().map(|(span, &value)| (span, value)));

@@ -4,13 +4,43 @@
 use std::collections::BTreeMap;
 use std::hash::{Hash, Hasher};
 
+use rustc_hash::FxHasher;
 use siphasher::sip::SipHasher13;
 
 use super::SlotStates;
 use crate::cluster::peers::NODES_MAX;
 use crate::cluster::wire::message::Message;
 use crate::cluster::{Leaders, NodeFlags, NodeIndex, Nodes, ShardId};
-use crate::slot_map::{End, Gossip, Kind, Peer, Slots, Span};
+use crate::slot_map::{End, Gossip, Kind, Peer, Ranges, Slots, Span};
+
+/// The hash of a map. With scattered slots, a map has thousands of ranges. So a change hashes only
+/// the new versions.
+pub(super) struct Digest {
+    /// 0 for a claim, which nodes need not agree on, and for a slot without a version.
+    of_versions: Ranges<u64>,
+    of_map: u64,
+}
+
+impl Digest {
+    pub(super) fn of(map: &Gossip<ShardId>) -> Digest {
+        let mut digest = Digest { of_versions: Ranges::of(Span::ALL, 0), of_map: 0 };
+        digest.update(map);
+        digest
+    }
+
+    pub(super) fn update(&mut self, changed: &Gossip<ShardId>) {
+        self.of_versions.set_all(&changed.versions.filter_map(|version| {
+            Some(if version.kind == Kind::Claim { 0 } else { hash::<SipHasher13>(version) })
+        }));
+        self.of_map = hash::<FxHasher>(&(hash::<SipHasher13>(&changed.terms), &self.of_versions));
+    }
+}
+
+fn hash<H: Hasher + Default>(value: &impl Hash) -> u64 {
+    let mut hasher = H::default();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
 
 impl SlotStates {
     /// The map for some slots, as other nodes get it. Each node hears the claims of foreign
@@ -21,24 +51,23 @@ impl SlotStates {
         leaders: &Leaders,
         nodes: &Nodes,
     ) -> Gossip<ShardId> {
-        let Gossip { terms, versions } = self.map().gossip(slots);
+        let Gossip { terms, mut versions } = self.map().gossip(slots);
         let is_ours = |shard| {
             let primary = leaders.primary(shard).map(|it| &nodes[it]);
             primary.is_some_and(|it| it.is(NodeFlags::MYSELF) || it.has_slot_map())
         };
-        let versions =
-            versions.filter_map(|&it| (it.kind != Kind::Claim || is_ours(it.owner)).then_some(it));
+        versions.retain(|it| it.kind != Kind::Claim || is_ours(it.owner));
         Gossip { terms, versions }
     }
 
     /// A hash of the whole map. Nodes compare it with each heartbeat.
-    pub(crate) fn map_digest(&mut self, leaders: &Leaders, nodes: &Nodes) -> u64 {
-        if self.digest.is_none() {
-            let mut hasher = SipHasher13::new();
-            self.shared_map(&Slots::all(), leaders, nodes).hash(&mut hasher);
-            self.digest = Some(hasher.finish());
-        }
-        self.digest.expect("the digest is computed")
+    pub(crate) fn map_digest(&self) -> u64 {
+        self.digest.of_map
+    }
+
+    /// The number of ranges in a message with the whole map, without the claims.
+    pub(crate) fn map_len(&self) -> usize {
+        self.digest.of_versions.len()
     }
 
     /// The whole map as a message. With `wants_reply`, a receiver that knows more sends its own.

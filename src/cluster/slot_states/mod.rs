@@ -27,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use self::commits::Commits;
 pub use self::commits::LogProgress;
+use self::gossip::Digest;
 pub use self::queries::{GiveOutcome, Moves, OpenSlot};
 pub use self::state::{KeyState, Service, SlotState, to_set, to_slots};
 use super::{ChangeCount, MigrationId, NodeId, ShardId, SlotSet, Urgency};
@@ -75,8 +76,7 @@ pub struct SlotStates {
     is_group: bool,
     /// Grows with each change of a slot.
     version: u64,
-    /// The hash of the map that heartbeats carry. `None` after a change.
-    digest: Option<u64>,
+    digest: Digest,
     map: SlotMap<ShardId>,
     /// A summary of the map for each slot, for frequent questions.
     states: Ranges<SlotState>,
@@ -119,7 +119,7 @@ impl SlotStates {
             change_count: ChangeCount::default(),
             is_group,
             version: 0,
-            digest: None,
+            digest: Digest::of(&saved.map),
             map: SlotMap::start(shard, saved),
             states: Ranges::of(Span::ALL, SlotState::EMPTY),
             changes: Changes::default(),
@@ -230,7 +230,7 @@ impl SlotStates {
             let urgency = if output.save == Save::Now { Urgency::Sync } else { Urgency::Later };
             self.change_count.note(urgency);
             self.changes.has_new_map = true;
-            self.digest = None;
+            self.digest.update(&self.map.gossip(&output.changed));
         }
         self.changes.announced.set_all(&output.announced);
         self.note_changed(&output.changed);
@@ -407,8 +407,6 @@ impl SlotStates {
 
     /// Call this when any shard has a new leader. A shard that has a primary has not ended.
     pub(super) fn on_new_leaders(&mut self, has_primary: impl Fn(ShardId) -> bool) {
-        // The leaders decide which claims other nodes get.
-        self.digest = None;
         self.unnamed_ends.retain(|&(shard, _)| !has_primary(shard));
         let ended = self.map.ended().keys().copied();
         for shard in ended.filter(|&shard| has_primary(shard)).collect::<Vec<_>>() {
