@@ -141,8 +141,9 @@ pub enum Awaited {
     Keys,
     Acks(Acks),
     /// CLUSTER SETSLOT waits until this node owns the slot that it has demanded, and then until the
-    /// replicas have the log up to `offset`.
+    /// replicas have the log up to `offset`. With `needs_replicas`, a timeout is an error.
     SlotState {
+        needs_replicas: bool,
         demanded: Option<Slot>,
         offset: Option<u64>,
     },

@@ -13,7 +13,7 @@ use crate::cluster::{
 };
 use crate::keyspace::{Slot, all_slots};
 
-use crate::slot_map::{Command, Reason, Refusal, Slots};
+use crate::slot_map::{Command, Keys, Reason, Refusal, Slots};
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -354,17 +354,17 @@ impl Cluster {
                 || self.routing.slots().owner(slot).is_none_or(is_failing)
         };
         let lost = to_slots(&slots.iter().copied().filter(is_lost).collect());
-        let mut heirs: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
+        let mut takers: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
         for (span, status) in self.slot_states.statuses(&lost).iter() {
             let keeper = status.newest.and_then(|it| self.leaders.primary(it.keeper()?));
-            let heir =
+            let taker =
                 keeper.filter(|&keeper| !is_failing(keeper)).unwrap_or(self.peers.nodes.myself());
-            heirs.entry(heir).or_default().add(&to_set(&Slots::from(span)));
+            takers.entry(taker).or_default().add(&to_set(&Slots::from(span)));
         }
-        for (heir, slots) in heirs {
-            match heir == self.myself() {
+        for (taker, slots) in takers {
+            match taker == self.myself() {
                 true => self.take_lost_slots(&slots, env),
-                false => self.peers.send_message(heir, &Message::ClaimLost { slots }),
+                false => self.peers.send_message(taker, &Message::ClaimLost { slots }),
             }
         }
     }
@@ -413,11 +413,17 @@ impl Cluster {
 
     /// Makes this node forget all other nodes and own no slots (RESET).
     pub fn reset(&mut self, kind: ResetKind, env: Env<'_>) -> Result<(), AdminError> {
-        let has_keys = || all_slots().any(|slot| env.keys.keys_in_slot(slot) > 0);
-        if self.me().is_primary() && has_keys() {
+        let is_primary = self.me().is_primary();
+        let has_own_keys = |&slot: &Slot| is_primary && env.keys.keys_in_slot(slot) > 0;
+        let with_keys: SlotSet = all_slots().filter(has_own_keys).collect();
+        // `redis-cli --cluster del-node` may come before a source has deleted the moved keys.
+        let is_copy = |state: &SlotState| matches!(state.keys, KeyState::Kept | KeyState::Stale);
+        if !self.slot_states.all(&with_keys, is_copy) {
             return Err(AdminError::ResetNeedsEmpty);
         }
         self.forget_everything(kind, env);
+        self.slot_states.relabel(&with_keys, Keys::Discarded);
+        self.update_slots();
         Ok(())
     }
 

@@ -7,7 +7,7 @@
 //! 4. The target [takes the slots](Cluster::take_slots).
 //!
 //! If a step fails, the target [closes the import](Cluster::close_import). Before step 2, nothing
-//! has changed. After step 2, the search of the target returns the slots that have keys.
+//! has changed. After step 2, the search of the target returns the slots.
 //!
 //! The steps reach the replicas and the files as entries in the log (`entries.rs`).
 

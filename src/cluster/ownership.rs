@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use crate::cluster::leaders::Known;
 use crate::cluster::routing::{Open, Row};
 use crate::cluster::slot_states::{span_of, to_set, to_slots};
-use crate::cluster::wire::message::Message;
+use crate::cluster::wire::message::{Message, SlotAnswers, SlotQuestions};
 use crate::cluster::{
     Action, Cluster, Env, Epoch, KeyState, LinkId, LogProgress, NodeFlags, NodeIndex, Service,
     ShardId, SlotKeys, SlotSet, SlotStates, Todo, Urgency,
 };
 use crate::keyspace::{Slot, all_slots};
 use crate::slot_map::{
-    self, Command, Context, End, Gossip, Keys, Kind, Question, Questions, Ranges, Refusal, Route,
-    Slots, Span, Status,
+    Command, Context, End, Gossip, Keys, Kind, Question, Questions, Ranges, Refusal, Route, Slots,
+    Span, Status,
 };
 
 /// A node sends its whole map at most this often between two cron runs. After many failovers at
@@ -24,6 +24,8 @@ const MAPS_PER_TICK_MAX: usize = 4;
 const RANGES_PER_MAP: usize = 256;
 /// Requests wait at most this long for a slot whose owner is about to change.
 const WAIT_MS: u64 = 1000;
+/// After this time without an answer, a question also goes through a third node.
+const RELAY_MS: u64 = 200;
 
 /// The state of this file. Only `former_shards` survives a restart.
 #[derive(Debug, Default)]
@@ -458,13 +460,28 @@ impl Cluster {
 
     fn send_questions(&mut self, questions: Questions<ShardId>, env: Env) {
         for (to, questions) in questions {
-            if let Some(to) = self.leaders.primary(to) {
-                let is_release = |it: &Question<ShardId>| matches!(it, Question::Release(_));
-                let copies = to_set(&questions.body.select(is_release));
-                let has_keys = copies.iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
-                let shard = self.me().shard;
-                self.peers.send_message(to, &Message::Questions { shard, questions, has_keys });
+            let Some(primary) = self.leaders.primary(to) else { continue };
+            if !self.nodes()[primary].is_heard() {
+                self.slot_states.note_unheard(to, env.boot_ms);
             }
+            let copies = to_set(&questions.body.select(|it| matches!(it, Question::Release(_))));
+            let has_keys = copies.iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
+            let asked =
+                SlotQuestions { shard: self.me().shard, questions, has_keys, relay_to: None };
+            // The link between the two primaries may be cut. Each repetition tries another way.
+            if self.slot_states.unanswered_ms(to, env.boot_ms) >= RELAY_MS
+                && let Some(third) = self.peers.nodes.random(&mut self.rng)
+            {
+                let relayed = SlotQuestions { relay_to: Some(to), ..asked.clone() };
+                self.peers.send_message(third, &Message::Questions(relayed));
+            }
+            self.peers.send_message(primary, &Message::Questions(asked));
+        }
+    }
+
+    fn relay(&mut self, to: ShardId, message: &Message) {
+        if let Some(primary) = self.leaders.primary(to) {
+            self.peers.send_message(primary, message);
         }
     }
 
@@ -475,14 +492,11 @@ impl Cluster {
         }
     }
 
-    pub(super) fn on_questions(
-        &mut self,
-        from: NodeIndex,
-        shard: ShardId,
-        questions: slot_map::Message<ShardId, Question<ShardId>>,
-        has_keys: bool,
-        env: Env,
-    ) {
+    pub(super) fn on_questions(&mut self, from: NodeIndex, mut asked: SlotQuestions, env: Env) {
+        if let Some(to) = asked.relay_to.take() {
+            return self.relay(to, &Message::Questions(asked));
+        }
+        let SlotQuestions { shard, questions, has_keys, .. } = asked;
         if shard == self.me().shard {
             return self.slot_states.on_gossip(&questions.gossip);
         }
@@ -492,14 +506,35 @@ impl Cluster {
             let cx = Context { has_lease: cx.has_lease && is_saved, ..*cx };
             states.on_questions(shard, questions, has_keys, &cx)
         });
-        // The answer may make the sender a voter (`leaders/records.rs`).
-        if !self.electorate().is_voter(from)
-            && let Some(records) = self.leaders.records_message(&Known::default())
+        let asker = self.leaders.primary(shard);
+        let is_voter = asker.is_some_and(|it| self.electorate().is_voter(it));
+        let answers = SlotAnswers {
+            shard: self.me().shard,
+            answers,
+            ended: self.slot_states.known_ends(),
+            records: if is_voter {
+                Vec::new()
+            } else {
+                self.leaders.records_for(&Known::default())
+            },
+            is_loading: !self.ownership.is_loaded,
+            relay_to: (asker != Some(from)).then_some(shard),
+        };
+        self.peers.send_message(from, &Message::Answers(answers));
+        self.mark(Todo::SLOTS);
+    }
+
+    pub(super) fn on_answers(&mut self, mut answered: SlotAnswers, boot_ms: u64) {
+        if let Some(to) = answered.relay_to.take()
+            && (to != self.me().shard || self.me().is_replica())
         {
-            self.peers.send_message(from, &records);
+            return self.relay(to, &Message::Answers(answered));
         }
-        let (shard, ended) = (self.me().shard, self.slot_states.known_ends());
-        self.peers.send_message(from, &Message::Answers { shard, answers, ended });
+        let SlotAnswers { shard, answers, ended, records, is_loading, .. } = answered;
+        self.with_leaders(|leaders, cx| leaders.on_records(records, cx));
+        self.slot_states.on_answers(shard, &answers, is_loading, boot_ms);
+        self.update_slots();
+        self.slot_states.learn_ends(&ended, &self.leaders);
         self.mark(Todo::SLOTS);
     }
 }

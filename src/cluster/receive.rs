@@ -11,7 +11,7 @@ use crate::cluster::wire::message::{Message, UNSIGNED};
 use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, Malformed, Packet};
 use crate::cluster::{
     Action, Cluster, Env, Epoch, LinkId, NodeFlags, NodeId, NodeIndex, Notice, Role, Sender,
-    ShardId, State, Todo,
+    ShardId, State,
 };
 use crate::shard::Term;
 
@@ -372,15 +372,8 @@ impl Arrival<'_> {
             Message::Map { map, ended, wants_reply } => {
                 cluster.on_map(from, &map, &ended, wants_reply)
             }
-            Message::Questions { shard, questions, has_keys } => {
-                cluster.on_questions(from, shard, questions, has_keys, env);
-            }
-            Message::Answers { shard, answers, ended } => {
-                cluster.slot_states.on_answers(shard, &answers);
-                cluster.update_slots();
-                cluster.slot_states.learn_ends(&ended, &cluster.leaders);
-                cluster.mark(Todo::SLOTS);
-            }
+            Message::Questions(questions) => cluster.on_questions(from, questions, env),
+            Message::Answers(answers) => cluster.on_answers(answers, env.boot_ms),
             Message::ClaimLost { slots } => {
                 cluster.claim_lost_slots(&Vec::from_iter(slots.iter()), env)
             }

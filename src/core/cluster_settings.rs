@@ -166,7 +166,12 @@ impl Core {
         for entry in &entries {
             self.log.push(0, [&b"PING"[..], entry].into_iter());
         }
-        self.durability.note_own_change();
+        // With members, a client must not read a slot before its take is committed.
+        if self.is_governed() {
+            self.durability.note_own_change();
+        } else {
+            self.durability.note_unread_change();
+        }
         self.replication.request_acks();
         true
     }

@@ -171,7 +171,7 @@ fn has_slot_state(core: &mut Core, id: ClientId) -> bool {
     else {
         return false;
     };
-    let Awaited::SlotState { demanded, offset } = &mut kept.awaited else { return false };
+    let Awaited::SlotState { demanded, offset, .. } = &mut kept.awaited else { return false };
     let is_owned = |slot| core.cluster.as_ref().is_some_and(|it| it.slots().is_served(slot));
     let is_logged = !core.cluster.as_ref().is_some_and(|it| it.has_entries());
     if offset.is_none() && is_logged && demanded.is_none_or(is_owned) {
@@ -317,13 +317,15 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
     let queued_before = client.reply.output.queued_bytes();
     let error = match (end, kept.awaited) {
         (End::Failed(error), _) => Some(error.clone()),
-        (End::Replies, Awaited::SlotState { demanded: Some(slot), offset: None }) => {
+        (End::Replies, Awaited::SlotState { demanded: Some(slot), offset: None, .. }) => {
             Some(Error::err(format_args!(
                 "The source of slot {} still has keys, is not migrating it, or does not answer",
                 slot.0
             )))
         }
-        (End::Replies, Awaited::SlotState { .. }) => Some(Error::NoReplicas),
+        (End::Replies, Awaited::SlotState { needs_replicas, .. }) => {
+            needs_replicas.then_some(Error::NoReplicas)
+        }
         (End::Replies, Awaited::Settled(slot, _)) => Some(Error::err(AdminError::Unsettled(slot))),
         (End::Replies, Awaited::Migrate(_)) => Some(Error::Custom(NOT_LEAVING.into())),
         (End::Replies, Awaited::View) => Some(Error::err("Not all nodes have reported in time")),
@@ -331,7 +333,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
     };
     match (&error, end, kept.awaited) {
         (Some(error), ..) => execute::reply_error(core, client, error),
-        (None, End::Done, _) => client.reply.ok(),
+        (None, End::Done, _) | (None, _, Awaited::SlotState { .. }) => client.reply.ok(),
         (None, _, Awaited::Acks(acks)) => reply_copies(core, client, &acks),
         (None, ..) => client.reply.null_array(),
     }

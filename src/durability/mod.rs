@@ -208,6 +208,11 @@ impl Durability {
         }
     }
 
+    /// Notes a change of the log for which no read waits.
+    pub fn note_unread_change(&mut self) {
+        self.is_awaited |= self.is_active;
+    }
+
     /// Notes that the node has removed a key or fields of it by itself. Replies to later reads of
     /// this key wait for this turn.
     pub fn note_removal(&mut self, key: &Key<'_>) {

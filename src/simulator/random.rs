@@ -43,7 +43,7 @@ struct Run {
 }
 
 fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
-    let (simulation, mut rng) = (Simulation::new(seed), Rng::seeded(!seed));
+    let (_simulation, mut rng) = (Simulation::new(seed), Rng::seeded(!seed));
     let (plan, history) = (Rc::new(Plan::new(topology, wanted, &mut rng)), History::default());
     let watch = Rc::new(Watch::new(Rc::clone(&plan)));
     let nodes = Nodes::watched(0, &watch);
@@ -63,14 +63,7 @@ fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
     // Two deployments that have mixed may hold elections without end, so the run ends early.
     let is_over = || Rc::strong_count(&running) == 1 || watch.has_findings() || watch.is_void();
     assert!(simulated::run_until(Duration::from_secs(3600), is_over), "the run does not end");
-    let mut findings = watch.take_findings();
-    // Without members, old files or a replica that was down may have a part of an import.
-    let mut lines = (0..plan.nodes.len()).flat_map(|node| simulation.server_log(node));
-    if !plan.forbids(Anomaly::LostWrite)
-        && lines.any(|it| it.contains("lacks the end of an import"))
-    {
-        findings.retain(|finding| finding.anomaly != Anomaly::PartialTransaction);
-    }
+    let findings = watch.take_findings();
     let history = history.borrow();
     let acknowledged = history.iter().filter(|op| matches!(op.outcome, Outcome::Done(_))).count();
     Report { findings, acknowledged, digest: simulated::digest() }

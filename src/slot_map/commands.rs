@@ -3,7 +3,8 @@
 /// A request for some slots. An `Id` names another shard, except in [`Command::SetNode`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Command<Id> {
-    /// The source of an atomic migration begins to copy the keys, and goes on serving them.
+    /// The source of an atomic migration names its target, and goes on serving the keys. The
+    /// server sends this after it has copied the keys, right before [`Command::Give`].
     Export(Id),
     /// The source gives the slots away. Writes must be paused, and the target must have all keys.
     /// A foreign target needs no give, because its claim ends the export.

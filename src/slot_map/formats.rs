@@ -36,7 +36,8 @@ pub struct Version<Id> {
 pub enum Kind<Id> {
     /// The owner is to have the slot. Nobody serves the slot yet.
     Give {
-        /// The source of the move, which keeps its keys until the owner has taken the slot.
+        /// The source of the move, which keeps its keys until the owner releases them. `None` if
+        /// no move has ended, for example if a search gives the slot back.
         keeper: Option<Id>,
     },
     /// The owner has the keys, and serves them.
@@ -63,7 +64,7 @@ impl<Id: Copy> Version<Id> {
         self.merged != other.merged || self.merged > 0 && self.merged == self.forces
     }
 
-    /// The shard that keeps a copy until the take, if this version is a give.
+    /// The keeper that this version names. Only a give can name one.
     pub fn keeper(&self) -> Option<Id> {
         match self.kind {
             Kind::Give { keeper } => keeper,
@@ -133,11 +134,22 @@ pub enum Keys<Id> {
     Stamped {
         /// The take under which the shard last served the keys. The newer copy has the greater one.
         stamp: Version<Id>,
-        /// The target, while the keys leave one by one.
+        /// The target, while the keys leave one by one. After DELSLOTS it is this shard itself, so
+        /// that a force of another shard spares the keys.
         migrating_to: Option<Id>,
-        /// Whether a move has brought all these keys to another shard.
-        is_moved: bool,
+        /// The move that has brought all these keys to another shard, if there was one.
+        moved: Option<Move>,
     },
+}
+
+/// The kind of a move that has ended with a give.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Move {
+    /// The keeper has no keys left.
+    KeyByKey,
+    /// The keeper has a whole copy.
+    Atomic,
 }
 
 impl<Id: Copy + Ord> Record<Id> {
@@ -269,8 +281,9 @@ pub enum Answer<Id> {
     Found {
         /// `None` if the shard has no copy.
         stamp: Option<Version<Id>>,
-        /// An empty copy counts, too: it shows that the keys of older copies are outdated.
-        has_keys: bool,
+        /// Whether the copy has keys, or is the whole copy of an atomic move. Another copy only
+        /// shows that the keys of older copies are outdated.
+        wants_slot: bool,
     },
     /// To [`Question::Release`].
     Delete,

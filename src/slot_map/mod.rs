@@ -15,7 +15,7 @@
 //! | merge | A force by ADDSLOTS on a node that has keys of the slot. Others may have the rest. |
 //! | keeper | The source of a move. It keeps its keys, hidden, until the owner releases them. |
 //! | stamp | The take under which a shard last served its keys. It shows which copy is newer. |
-//! | search | An owner without the keys asks all shards for their stamps. |
+//! | search | An owner without the take asks all shards for their stamps. |
 //! | open | A slot is open while it is migrating or importing key by key. |
 //! | foreign | A node of another program. It has no map, and follows the rules of Redis. |
 //!
@@ -24,8 +24,9 @@
 //! deletes its keys.
 //!
 //! The same move with a failure: B's primary dies before the take. Its successor sees give 6
-//! without a take. It deletes the imported keys, and searches. A has the newest stamp, 5. So B
-//! gives the slot back, and A takes it. If the slot is empty at A, B takes it instead.
+//! without a take. It deletes the imported keys, repeats the give in its own term, and searches.
+//! A has the newest stamp, 5. So B gives the slot back. A searches, too, finds no newer stamp, and
+//! takes the slot.
 //!
 //! # Invariants
 //!
@@ -45,13 +46,15 @@
 //!    has brought the keys. No import begins over a stamp.
 //! 6. **Search.** An owner without the take searches, under a version of its own term. While the
 //!    cluster is up, the search skips unavailable shards, but never the keeper or the source of an
-//!    open import. If the newest stamp is elsewhere and has keys, the owner gives the slot there.
+//!    open import. It skips a starting shard only if it has found a stamp.
+//!    If the newest stamp is elsewhere, the owner gives the slot there, if that copy has keys or
+//!    is the copy of an atomic move.
 //!    Otherwise the owner takes. If that stamp is elsewhere, the owner first deletes its own
 //!    copy, unless that copy has never moved.
 //! 7. **Deletion.** A shard with a stamp for the slot of another shard keeps asking the owner. A
 //!    serving owner gives the slot to a stamp that is newer than its own, and otherwise answers
-//!    "delete". Only invariants 6, 7 and 11 delete stamped keys, and none deletes importing keys.
-//!    At rest, only the owner has a stamp.
+//!    "delete". Only invariants 6, 7 and 11 discard stamped keys, and none discards importing
+//!    keys. A flush can delete both kinds (invariant 10). At rest, only the owner has a stamp.
 //! 8. **Answers.** A primary answers only with a lease, and when its entries for the slot are
 //!    committed. An answer counts for one version and for one process.
 //! 9. **End of a shard.** A keeper fails over even without slots, and does not dissolve. If the map
@@ -110,7 +113,8 @@ use std::mem::take;
 
 pub use self::commands::{Command, Reason, Refusal};
 pub use self::formats::{
-    Answer, End, Entry, Gossip, Keys, Kind, Message, Question, Record, Saved, Terms, Version, View,
+    Answer, End, Entry, Gossip, Keys, Kind, Message, Move, Question, Record, Saved, Terms, Version,
+    View,
 };
 pub use self::ranges::{Ranges, SLOTS, Slots, Span};
 use self::rules::Decision;
@@ -141,6 +145,8 @@ pub struct Context<'a, Id> {
 pub enum Peer {
     /// The primary is expected to answer.
     Working,
+    /// The primary will answer when it has loaded its data, which may take minutes.
+    Starting,
     /// The primary has failed, or lacks a lease.
     Unavailable,
     /// The primary runs another program, so it never answers.
@@ -286,12 +292,12 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.slots.select(Slot::is_discarded)
     }
 
-    /// The slots whose keys are another shard's data. Expiry and eviction spare them. So does
-    /// FLUSHALL, which waits in the server until the owner has taken the slots.
+    /// The slots that this shard has given away, and whose take it does not know. A flush must
+    /// wait, because the owner may lack the keys (invariant 10).
     pub fn spared(&self) -> Slots {
         self.slots.select(|slot| {
-            let is_kept = slot.record.stamp().is_some() && slot.owner() != Some(self.me);
-            is_kept || slot.is_arriving()
+            let keeper = slot.newest().and_then(|newest| newest.keeper());
+            slot.record.stamp().is_some() && keeper == Some(self.me)
         })
     }
 
@@ -340,7 +346,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     }
 
     /// An entry from this term's [`Output`] is committed. Without members, this means that the
-    /// working replicas have the entry.
+    /// working replicas have the entry, or that a short wait for them has ended.
     pub fn on_commit(&mut self, entry: &Entry<Id>) {
         assert!(self.is_primary(), "the entries of a primary end with its role");
         self.update(&entry.records, |slot, _| slot.work.uncommitted -= 1);
@@ -459,7 +465,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         slots: &Slots,
         cx: &Context<'_, Id>,
     ) {
-        let is_native = matches!(cx.peers.get(&shard), Some(Peer::Working | Peer::Unavailable));
+        let is_native = cx.peers.get(&shard).is_some_and(|it| !matches!(it, Peer::Foreign { .. }));
         let is_replaced = is_native || config_epoch < self.terms.of(shard);
         if is_replaced || self.ended.contains_key(&shard) {
             return;

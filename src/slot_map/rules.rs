@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::commands::{Command, Reason};
-use super::formats::{Answer, End, Keys, Kind, Question, Terms, Version, View};
+use super::formats::{Answer, End, Keys, Kind, Move, Question, Terms, Version, View};
 use super::slot::{Migration, Slot};
 use super::{Context, Peer};
 
@@ -26,7 +26,8 @@ enum Duty {
     Renew,
     Search,
     AskOwner,
-    /// Give up the copy without a question: the owner is foreign, or no key is deleted.
+    /// Give up the copy without a question. A foreign owner cannot answer. The keys of a split
+    /// slot become importing, so none is lost.
     Release,
 }
 
@@ -68,9 +69,9 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     }
 
     /// Ends a move. The target has all keys, and this shard becomes the keeper (invariant 5).
-    fn end_move(&mut self, to: Id) {
+    fn end_move(&mut self, to: Id, how: Move) {
         let stamp = self.slot.record.stamp().expect("only a served slot moves");
-        self.slot.record.keys = Keys::Stamped { stamp, migrating_to: None, is_moved: true };
+        self.slot.record.keys = Keys::Stamped { stamp, migrating_to: None, moved: Some(how) };
         self.give(to, Some(self.me));
     }
 
@@ -81,7 +82,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     fn write_take(&mut self, take: Version<Id>) {
         // A migrating copy may lack keys. It must not look newer than the target's later take.
         let is_partial = self.slot.record.migrating_to().is_some();
-        let whole = Keys::Stamped { stamp: take, migrating_to: None, is_moved: false };
+        let whole = Keys::Stamped { stamp: take, migrating_to: None, moved: None };
         self.slot.write(take, if is_partial { self.slot.record.keys } else { whole });
     }
 
@@ -100,7 +101,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         };
         // Even a migrating copy gets the stamp. Otherwise a newer copy could undo the force.
         let migrating_to = self.slot.record.migrating_to();
-        self.slot.write(take, Keys::Stamped { stamp: take, migrating_to, is_moved: false });
+        self.slot.write(take, Keys::Stamped { stamp: take, migrating_to, moved: None });
     }
 
     /// Logs the version, too. Otherwise a successor could obey an older version without the keys.
@@ -135,9 +136,8 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
             Some(Duty::Search)
         } else if newest.kind == Kind::Claim || self.is_split() {
             Some(Duty::Release)
-        } else if self.slot.view == Some(View::Unclaimed) && self.has_keys {
-            // A foreign replica has replaced the owner's primary, and will never take the slot. An
-            // empty copy waits, because its keys may have gone to a foreign target one by one.
+        } else if self.slot.view == Some(View::Unclaimed) && self.wants_slot() {
+            // A foreign replica has replaced the owner's primary, and will never take the slot.
             Some(Duty::Search)
         } else {
             Some(Duty::AskOwner)
@@ -169,8 +169,8 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     /// The shards whose answers a search still lacks.
     fn unanswered(&self) -> impl Iterator<Item = Id> {
         // This node may not have met the keeper yet.
-        let stranger = self.newest().keeper().filter(|it| !self.cx.peers.contains_key(it));
-        self.cx.peers.keys().copied().chain(stranger).filter(|&shard| {
+        let unknown = self.newest().keeper().filter(|it| !self.cx.peers.contains_key(it));
+        self.cx.peers.keys().copied().chain(unknown).filter(|&shard| {
             let can_answer = !self.ended.contains_key(&shard) && !self.is_foreign(shard);
             shard != self.me && can_answer && !self.slot.work.answers.contains_key(&shard)
         })
@@ -179,23 +179,29 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     fn awaits_answers(&self) -> bool {
         // Without an owner, no version says which shard must have the newest copy.
         let may_skip = self.cx.is_cluster_up && self.newest().owner == self.me;
+        let has_found = self.slot.record.stamp().is_some() || self.newer_copy().is_some();
         self.unanswered().any(|shard| {
             let is_keeper = self.newest().keeper() == Some(shard);
             // Imported keys must not get a stamp that is older than their source's.
             let is_source = self.slot.record.keys == Keys::Importing { from: shard };
-            let is_available = self.cx.peers.get(&shard) != Some(&Peer::Unavailable);
+            let is_available = match self.cx.peers.get(&shard) {
+                Some(Peer::Unavailable) => false,
+                // After a restart of all nodes, the slowest one may have the only copy.
+                Some(Peer::Starting) => !has_found,
+                Some(Peer::Working | Peer::Foreign { .. }) | None => true,
+            };
             is_keeper || is_source || is_available || !may_skip
         })
     }
 
-    /// The shard with the newest stamp, and whether it has keys. `None` if that is this shard.
+    /// The shard with the newest stamp, and whether it wants the slot. `None` for this shard.
     fn newer_copy(&self) -> Option<(Id, bool)> {
         let copies = self.slot.work.answers.iter().filter_map(|(&shard, answer)| match *answer {
-            Answer::Found { stamp, has_keys } => Some((stamp, shard, has_keys)),
+            Answer::Found { stamp, wants_slot } => Some((stamp, shard, wants_slot)),
             Answer::Delete | Answer::Split | Answer::Refused => None,
         });
         let newer = copies.filter(|&(stamp, ..)| stamp > self.slot.record.stamp());
-        newer.max().map(|(_, shard, has_keys)| (shard, has_keys))
+        newer.max().map(|(_, shard, wants_slot)| (shard, wants_slot))
     }
 
     fn end_search(&mut self) {
@@ -217,9 +223,18 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         answer.filter(|it| matches!(it, Answer::Delete | Answer::Split))
     }
 
+    /// Whether this shard's copy should be served again if no newer one exists. An atomic move
+    /// fails as a whole, with its empty slots. Another empty copy may be what MIGRATE has left.
+    fn wants_slot(&self) -> bool {
+        match self.slot.record.keys {
+            Keys::Stamped { moved, .. } => self.has_keys || moved == Some(Move::Atomic),
+            Keys::Unstamped | Keys::Discarded | Keys::Importing { .. } => false,
+        }
+    }
+
     /// Whether this shard has stamped keys that may exist nowhere else.
     fn has_unmoved_keys(&self) -> bool {
-        self.has_keys && matches!(self.slot.record.keys, Keys::Stamped { is_moved: false, .. })
+        self.has_keys && matches!(self.slot.record.keys, Keys::Stamped { moved: None, .. })
     }
 
     /// Whether another shard serves the slot without the keys of this shard, although no operator
@@ -273,12 +288,10 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         }
         let own = self.slot.record.stamp();
         match question {
-            Question::Search => {
-                Some(Answer::Found { stamp: own, has_keys: own.is_some() && self.has_keys })
-            }
+            Question::Search => Some(Answer::Found { stamp: own, wants_slot: self.wants_slot() }),
             Question::Release(_) | Question::Demand if !self.is_taken() => None,
             Question::Release(stamp) if Some(stamp) > own => {
-                let newer = Answer::Found { stamp: Some(stamp), has_keys: true };
+                let newer = Answer::Found { stamp: Some(stamp), wants_slot: true };
                 self.slot.work.answers.insert(from, newer);
                 None
             }
@@ -298,7 +311,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
 
     pub fn execute(&mut self, command: Command<Id>) -> Result<(), Reason> {
         match (command, self.slot.work.migration) {
-            (Command::Give, Some(Migration::Export(to))) => self.end_move(to),
+            (Command::Give, Some(Migration::Export(to))) => self.end_move(to, Move::Atomic),
             (Command::TakeFromForeign, Some(Migration::Import(_))) => {
                 self.slot.work.migration = None;
                 self.force(false);
@@ -433,7 +446,7 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
         require(self.is_taken(), Reason::Unresolved)?;
         require(self.slot.work.migration.is_none(), Reason::Moving)?;
         require(!self.has_keys, Reason::HasKeys)?;
-        self.end_move(to);
+        self.end_move(to, Move::KeyByKey);
         Ok(())
     }
 

@@ -126,15 +126,15 @@ fn a_refusal_names_the_lowest_slot_and_changes_nothing() {
 }
 
 #[test]
-fn a_search_returns_only_the_slots_with_keys() {
+fn a_failed_atomic_move_returns_its_empty_slots_too() {
     let (mut source, mut target) = cluster();
     source.occupied = slots(10, 19);
     source.execute(Command::Export(1), &slots(0, 99)).unwrap();
     source.execute(Command::Give, &slots(0, 99)).unwrap();
     target.ask(&mut source);
     source.ask(&mut target);
-    assert_eq!(source.routed(Route::Local).within(&slots(0, 99)), slots(10, 19));
-    assert_eq!(target.routed(Route::Local), source.routed(Route::Local).complement());
+    assert_eq!(source.routed(Route::Local), Slots::all());
+    assert_eq!(target.routed(Route::Local), Slots::default());
 }
 
 #[test]

@@ -49,9 +49,9 @@ pub fn ask(world: &mut World, state: &mut State, ask: Ask) -> Result<(), Violati
 /// Whether the answer of a replaced primary of `shard` may lose the key.
 fn is_misleading(state: &State, asker: Seat, shard: Id, answers: Answers) -> bool {
     match only(&answers.body) {
-        Some(Answer::Found { stamp, has_keys }) => {
+        Some(Answer::Found { stamp, wants_slot }) => {
             let is_older = state.nodes[asker].is_some_and(|it| stamp < it.log.record.stamp());
-            (!has_keys || is_older) && state.has_key(shard.into())
+            (!wants_slot || is_older) && state.has_key(shard.into())
         }
         Some(Answer::Delete | Answer::Split) => !has_copy(state),
         _ => false,

@@ -468,9 +468,9 @@ impl Node {
             Some(Answer::Delete) => self.is_released = true,
             Some(Answer::Split) => {
                 self.is_released |=
-                    matches!(self.log.record.keys, Keys::Stamped { is_moved: true, .. });
+                    matches!(self.log.record.keys, Keys::Stamped { moved: Some(_), .. });
             }
-            Some(Answer::Found { has_keys: false, .. }) => self.denials |= 1 << from,
+            Some(Answer::Found { wants_slot: false, .. }) => self.denials |= 1 << from,
             _ => {}
         }
     }

@@ -43,11 +43,11 @@ pub fn list(bounds: &Bounds, state: &State, seat: Seat) -> Vec<Order> {
     orders.extend(commands.into_iter().map(Order::Execute));
     let owners = state.primaries().filter(|(_, it)| node.demands[Seat::from(it.shard)].is_some());
     orders.extend(owners.map(|(owner, _)| Order::Demand(owner)));
-    // FLUSHALL is a write, and an export has paused all writes.
-    if node.log.key != Key::Absent && !node.is_spared && !node.is_exporting() {
+    // FLUSHALL is a write, and an export has paused all writes. It ends an import first.
+    if node.log.key != Key::Absent && !node.is_spared && node.migration.is_none() {
         orders.push(Order::FlushAll);
     }
-    let is_empty = node.log.key == Key::Absent || node.is_spared;
+    let is_empty = node.log.key == Key::Absent || node.is_spared || node.is_arriving();
     let is_calm = state.nodes[REPLACED].is_none() && state.ended == [None; 3];
     if bounds.allows(Extra::Reset) && is_empty && is_calm {
         orders.push(Order::Reset);
@@ -112,6 +112,8 @@ fn flush(world: &mut World, state: &mut State, seat: Seat) -> Result<(), Stop> {
     if is_live {
         delete_key(world, state, seat)?;
     } else {
+        // Without members, the owner may lose its take, and then need this copy.
+        state.history.is_excused |= !state.history.is_strict;
         world.write(state, seat, Key::Absent)?;
     }
     Ok(())

@@ -7,7 +7,7 @@ use std::hash::{Hash, Hasher};
 use rustc_hash::FxHasher;
 use siphasher::sip::SipHasher13;
 
-use super::SlotStates;
+use super::{ANSWER_MS, SlotStates};
 use crate::cluster::peers::NODES_MAX;
 use crate::cluster::wire::message::Message;
 use crate::cluster::{Leaders, NodeFlags, NodeIndex, Nodes, ShardId};
@@ -120,11 +120,13 @@ impl SlotStates {
     ) -> BTreeMap<ShardId, Peer> {
         let peer = |(shard, primary): (ShardId, NodeIndex)| {
             let node = &nodes[primary];
-            let is_silent = self.is_silent(shard, boot_ms);
+            let is_starting = self.asked(shard).is_some_and(|it| boot_ms < it.starting_until_ms);
             let peer = match node.as_claimant() {
                 Some(claimant) => claimant,
-                _ if node.is(NodeFlags::FAILING) || is_silent => Peer::Unavailable,
-                _ => Peer::Working,
+                _ if node.is(NodeFlags::FAILING) => Peer::Unavailable,
+                _ if self.unanswered_ms(shard, boot_ms) < ANSWER_MS => Peer::Working,
+                _ if is_starting => Peer::Starting,
+                _ => Peer::Unavailable,
             };
             (shard, peer)
         };

@@ -5,8 +5,9 @@
 //!
 //! 1. *Logged*: the entry is in the log. A take is served from here on.
 //! 2. *Committed*: other shards may hear of the entry. `commits.rs` says when.
-//! 3. *Durable*: the disk and all working replicas have the entry. Only then does this shard allow
-//!    another shard to delete a copy of the keys.
+//! 3. *Durable*: the entry is committed, and the append-only file has it, if there is one.
+//!    Without members, all working replicas must have it, too. Only then does this shard allow
+//!    another shard to delete a copy that has keys.
 //!
 //! Invariants:
 //! - The records in the map belong to the keys in memory. Both come from the same log.
@@ -41,7 +42,7 @@ use crate::slot_map::{
 pub(super) type SlotEntry = slot_map::Entry<ShardId>;
 
 /// A search goes on without a shard that has not answered for this time (invariant 6 of the map).
-/// The primary of such a shard lacks a lease, loads its data, or has forgotten this node.
+/// The primary of such a shard lacks a lease, or has forgotten this node.
 const ANSWER_MS: u64 = 2000;
 /// The node remembers this many ended shards that the map does not name yet.
 const UNNAMED_ENDS_MAX: usize = 256;
@@ -104,12 +105,19 @@ struct Primary {
     unasked: Slots,
     /// The slots with questions that lack an answer.
     asking: Slots,
-    /// For each shard that owes an answer: the time of the first question.
-    asked_ms: BTreeMap<ShardId, u64>,
+    /// The shards that owe an answer.
+    asked: BTreeMap<ShardId, Asked>,
     /// The slots that an operator wants from their source, each with a time limit.
     demands: BTreeMap<Slot, u64>,
     /// The config epoch that foreign nodes compare with the takes of this primary.
     compared_epoch: Option<u64>,
+}
+
+struct Asked {
+    /// The time of the first question, on the clock for leases.
+    since_ms: u64,
+    /// Until when the primary counts as starting. `u64::MAX` while it loads its data files.
+    starting_until_ms: u64,
 }
 
 impl SlotStates {
@@ -201,10 +209,13 @@ impl SlotStates {
             && self.state(slot).keys == KeyState::Importing
     }
 
-    /// Whether a shard has left a question unanswered for long.
-    pub(super) fn is_silent(&self, shard: ShardId, boot_ms: u64) -> bool {
-        let asked_ms = self.primary.as_ref().and_then(|primary| primary.asked_ms.get(&shard));
-        asked_ms.is_some_and(|asked_ms| boot_ms - asked_ms >= ANSWER_MS)
+    fn asked(&self, shard: ShardId) -> Option<&Asked> {
+        self.primary.as_ref()?.asked.get(&shard)
+    }
+
+    /// How long a shard has owed an answer. 0 if it owes none.
+    pub(super) fn unanswered_ms(&self, shard: ShardId, boot_ms: u64) -> u64 {
+        self.asked(shard).map_or(0, |asked| boot_ms - asked.since_ms)
     }
 
     /// Whether the map has each version that this node has written for `slots`.
@@ -524,11 +535,11 @@ impl SlotStates {
         let primary = self.primary.as_mut().expect("a rule does not end the term");
         primary.asking = primary.asking.within(&unasked.complement());
         if primary.asking.is_empty() {
-            primary.asked_ms.retain(|shard, _| questions.contains_key(shard));
+            primary.asked.retain(|shard, _| questions.contains_key(shard));
         }
         for (&shard, message) in &questions {
             primary.asking.set_all(&message.body.select(|_| true));
-            primary.asked_ms.entry(shard).or_insert(boot_ms);
+            primary.asked.entry(shard).or_insert(Asked { since_ms: boot_ms, starting_until_ms: 0 });
         }
         questions
     }
@@ -585,17 +596,28 @@ impl SlotStates {
         self.change(|map| map.on_questions(from, &questions, cx))
     }
 
+    /// No packet of the asked primary of `shard` has arrived yet, so it may still be starting.
+    pub(super) fn note_unheard(&mut self, shard: ShardId, boot_ms: u64) {
+        if let Some(asked) = self.primary.as_mut().and_then(|it| it.asked.get_mut(&shard)) {
+            asked.starting_until_ms = boot_ms + ANSWER_MS;
+        }
+    }
+
     pub(super) fn on_answers(
         &mut self,
         from: ShardId,
         answers: &Message<ShardId, Answer<ShardId>>,
+        is_loading: bool,
+        boot_ms: u64,
     ) {
         self.change(|map| map.on_answers(from, answers));
-        if let Some(primary) = &mut self.primary
-            && !answers.body.is_empty()
-        {
+        let Some(primary) = &mut self.primary else { return };
+        if !answers.body.is_empty() {
             primary.due.set_all(&answers.body.select(|_| true));
-            primary.asked_ms.remove(&from);
+            primary.asked.remove(&from);
+        } else if let Some(asked) = primary.asked.get_mut(&from) {
+            let after_load_ms = asked.starting_until_ms.min(boot_ms + ANSWER_MS);
+            asked.starting_until_ms = if is_loading { u64::MAX } else { after_load_ms };
         }
     }
 }

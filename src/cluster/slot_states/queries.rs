@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{SlotStates, to_slots};
+use super::{SlotStates, to_set, to_slots};
 use crate::cluster::{
     AdminError, Env, KeyState, Leaders, Leaving, MigrationId, NodeFlags, NodeId, NodeIndex, Nodes,
     Routing, Service, SlotSet, SlotState, slots_of_ranges,
@@ -54,7 +54,7 @@ impl SlotStates {
 
     /// The kept slots whose take this node does not know yet.
     pub fn given_slots(&self) -> SlotSet {
-        self.select(|state| state.keys == KeyState::Given)
+        to_set(&self.map.spared())
     }
 
     /// The slots whose keys this shard serves, imports, or keeps for their owner.
@@ -101,7 +101,6 @@ impl SlotStates {
         } else if self.all(slots, |it| it.service == Service::Elsewhere) {
             GiveOutcome::Taken
         } else {
-            // A target that has lost the keys takes only the empty slots.
             GiveOutcome::Returned
         }
     }

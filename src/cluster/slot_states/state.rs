@@ -38,7 +38,8 @@ pub enum KeyState {
     Given,
     /// Another shard owns the slot, and has not allowed the deletion of this copy yet.
     Kept,
-    /// The primary deletes the keys. A replica sees arriving keys in this state, too.
+    /// The primary deletes the keys. On a replica, arriving keys have this state, too. So a
+    /// successor without the take deletes them.
     Stale,
 }
 

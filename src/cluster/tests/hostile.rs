@@ -32,8 +32,9 @@ const MESSAGES: &[&str] = &[
     r#"{"map":{"map":MAP,"ended":{"%":"forgotten"},"wants_reply":true}}"#,
     r#"{"questions":{"shard":"%","has_keys":true,"questions":{"gossip":MAP,"nonce":7,
         "body":[{"slots":[[0,4]],"value":"search"},{"slots":[[5,9]],"value":{"release":TAKE}}]}}}"#,
-    r#"{"answers":{"shard":"%","ended":{},"answers":{"gossip":MAP,"nonce":7,
-        "body":[{"slots":[[5,9]],"value":{"found":{"stamp":TAKE,"has_keys":true}}}]}}}"#,
+    r#"{"answers":{"shard":"%","ended":{},"records":[],"is_loading":false,
+        "answers":{"gossip":MAP,"nonce":7,
+        "body":[{"slots":[[5,9]],"value":{"found":{"stamp":TAKE,"wants_slot":true}}}]}}}"#,
     r#"{"ballot":{"candidacy":{"shard":"%","known":{"fingerprints":[7]},"asks_survivors":false,
         "ballot":{"term":TERM,"lists":LISTS,"demand":{"quorum":QUORUM,"is_forced":false}}}}}"#,
     r#"{"refusal":{"shard":"%","lists":LISTS}}"#,
@@ -47,7 +48,7 @@ const ENTRIES: &[&str] = &[
     r#"{"shard":"%","entry":{"mark":{"term":TERM,"offset":#}}}"#,
     r#"{"shard":"%","entry":{"slots":{"terms":{"%":#},"records":[{"slots":[[0,99]],
         "value":{"version":TAKE,
-        "keys":{"stamped":{"stamp":TAKE,"migrating_to":"@","is_moved":false}}}}]}}}"#,
+        "keys":{"stamped":{"stamp":TAKE,"migrating_to":"@"}}}}]}}}"#,
     r#"{"shard":"%","entry":{"imports":{"imports":[{"id":"@","source":"@","slots":[[5,9]]}]}}}"#,
 ];
 

@@ -73,19 +73,8 @@ pub(crate) enum Message {
         ended: BTreeMap<ShardId, End>,
         wants_reply: bool,
     },
-    /// Questions of the primary of `shard` about slots. `has_keys` is whether any copy that the
-    /// sender asks to delete has keys.
-    Questions {
-        shard: ShardId,
-        questions: slot_map::Message<ShardId, Question<ShardId>>,
-        has_keys: bool,
-    },
-    /// The answers of the primary of `shard`.
-    Answers {
-        shard: ShardId,
-        answers: slot_map::Message<ShardId, Answer<ShardId>>,
-        ended: BTreeMap<ShardId, End>,
-    },
+    Questions(SlotQuestions),
+    Answers(SlotAnswers),
     /// The sender has an order to claim these slots, but the receiver is their keeper.
     ClaimLost {
         slots: SlotSet,
@@ -119,6 +108,31 @@ pub(crate) enum Message {
     },
 }
 
+/// Questions of the primary of `shard` about slots.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlotQuestions {
+    pub shard: ShardId,
+    pub questions: slot_map::Message<ShardId, Question<ShardId>>,
+    /// Whether any copy that `shard` asks to delete has keys.
+    pub has_keys: bool,
+    /// The receiver only passes the message on, to the primary of this shard.
+    pub relay_to: Option<ShardId>,
+}
+
+/// The answers of the primary of `shard`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SlotAnswers {
+    pub shard: ShardId,
+    pub answers: slot_map::Message<ShardId, Answer<ShardId>>,
+    pub ended: BTreeMap<ShardId, End>,
+    /// The answers may make the asker a voter (`leaders/records.rs`). Empty for a voter.
+    pub records: Vec<SharedRecord>,
+    /// Whether the primary still loads its data files.
+    pub is_loading: bool,
+    /// The receiver only passes the message on, to the primary of this shard.
+    pub relay_to: Option<ShardId>,
+}
+
 impl Message {
     /// Whether the message needs a signature on an open bus (`peers/signing.rs`).
     pub(crate) fn is_command(&self) -> bool {
@@ -129,8 +143,8 @@ impl Message {
     pub(crate) fn map(&self) -> Option<&Gossip<ShardId>> {
         match self {
             Message::Map { map, .. } => Some(map),
-            Message::Questions { questions, .. } => Some(&questions.gossip),
-            Message::Answers { answers, .. } => Some(&answers.gossip),
+            Message::Questions(it) => Some(&it.questions.gossip),
+            Message::Answers(it) => Some(&it.answers.gossip),
             _ => None,
         }
     }

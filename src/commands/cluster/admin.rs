@@ -121,7 +121,9 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
         (cluster.slot_states.demands(slot).then_some(slot), cluster.me().is_primary());
     let has_replicas_to_wait_for = !ctx.core.has_replicated(u64::MAX);
     if is_primary && (demanded.is_some() || has_replicas_to_wait_for) && ctx.may_block() {
-        ctx.block_on_shard(Awaited::SlotState { demanded, offset: None }, deadline);
+        // `redis-cli --cluster reshard` must work beside a lagging replica, as in Redis.
+        let needs_replicas = ctx.core.is_governed() || len < ctx.args.len();
+        ctx.block_on_shard(Awaited::SlotState { needs_replicas, demanded, offset: None }, deadline);
         return Ok(());
     }
     // A transaction cannot wait, but its reply can.

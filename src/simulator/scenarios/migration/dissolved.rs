@@ -216,3 +216,21 @@ fn a_slot_has_one_owner_after_a_takeover_that_has_missed_its_move() {
         assert!(scenario.keys_of_tag(1) == 0 && scenario.keys_of_tag(lagging) > 0);
     });
 }
+
+/// The replica of the target lags, so the target does not release the copy.
+#[test]
+fn a_source_can_be_reset_while_it_keeps_a_copy() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, "cluster-allow-replica-migration no");
+        scenario.hold_give(first_shard(), 1);
+        scenario.cut_port(1, 1 + SHARDS, PORT);
+        scenario.release_give();
+        scenario.wait_for_state(0, "success");
+        assert!(scenario.keys_of_tag(0) > 0);
+        scenario.order(0, "CLUSTER RESET SOFT");
+        scenario.run_for(TIMEOUT);
+        scenario.stop(0, Crash::Kill);
+        scenario.start_and_load(0);
+        assert_eq!(scenario.keys_of_tag(0), 0);
+    });
+}

@@ -241,3 +241,24 @@ fn a_restarted_replica_does_not_follow_a_former_sibling_that_has_won_another_sha
         scenario.finish();
     });
 }
+
+/// Only the old snapshot of the source has the keys.
+#[test]
+fn a_search_waits_for_a_source_that_starts_late_and_loads_long() {
+    for_each_seed(0..1, |seed| {
+        let directives = "appendonly no\nsave ''\ncluster-node-timeout 5000";
+        let scenario = Scenario::formed(seed, SHARDS, 0, directives);
+        (0..100).for_each(|key| scenario.order(0, &format!("SET {{b}}{key} {key:0100}")));
+        (0..SHARDS).for_each(|node| scenario.order(node, "SAVE"));
+        let keys = scenario.keys_of_tag(0);
+        scenario.order_migration();
+        scenario.wait_for_state(0, "success");
+        (0..SHARDS).for_each(|node| scenario.stop(node, Crash::Kill));
+        scenario.configure(0, "key-load-delay 60000\nloading-process-events-interval-bytes 1024");
+        (1..SHARDS).for_each(|node| scenario.start_and_load(node));
+        scenario.run_for(ms(3000));
+        scenario.start(0);
+        scenario.run_for(ms(12_000));
+        assert_eq!((scenario.shard_of_tag(), scenario.keys_of_tag(0)), (Some(0), keys));
+    });
+}

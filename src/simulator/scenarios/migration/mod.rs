@@ -3,6 +3,7 @@
 mod dissolved;
 mod files;
 mod old_data;
+mod service;
 
 use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
 use crate::cluster::entries::EntrySource;
