@@ -362,9 +362,10 @@ impl Cluster {
             takers.entry(taker).or_default().add(&to_set(&Slots::from(span)));
         }
         for (taker, slots) in takers {
-            match taker == self.myself() {
-                true => self.take_lost_slots(&slots, env),
-                false => self.peers.send_message(taker, &Message::ClaimLost { slots }),
+            if taker == self.myself() {
+                self.take_lost_slots(&slots, env);
+            } else {
+                self.peers.send_message(taker, &Message::ClaimLost { slots });
             }
         }
     }

@@ -46,11 +46,10 @@
 //!    has brought the keys. No import begins over a stamp.
 //! 6. **Search.** An owner without the take searches, under a version of its own term. While the
 //!    cluster is up, the search skips unavailable shards, but never the keeper or the source of an
-//!    open import. It skips a starting shard only if it has found a stamp.
-//!    If the newest stamp is elsewhere, the owner gives the slot there, if that copy has keys or
-//!    is the copy of an atomic move.
-//!    Otherwise the owner takes. If that stamp is elsewhere, the owner first deletes its own
-//!    copy, unless that copy has never moved.
+//!    open import. It skips a starting shard only if it has found a stamp. If the newest stamp is
+//!    elsewhere, and has keys or belongs to an atomic move, the owner gives the slot there.
+//!    Otherwise the owner takes. If that stamp is elsewhere, the owner first deletes its own copy,
+//!    unless that copy has never moved.
 //! 7. **Deletion.** A shard with a stamp for the slot of another shard keeps asking the owner. A
 //!    serving owner gives the slot to a stamp that is newer than its own, and otherwise answers
 //!    "delete". Only invariants 6, 7 and 11 discard stamped keys, and none discards importing
