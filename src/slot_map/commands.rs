@@ -13,8 +13,8 @@ pub enum Command<Id> {
     Import(Id),
     /// The target forces the slots of an import, because the foreign source has told it to.
     TakeFromForeign,
-    /// ADDSLOTS closes and forces slots. For a slot with keys here, the force is a merge. The caller
-    /// checks that this node shows no owner.
+    /// ADDSLOTS closes and forces slots. For a slot with keys here, the force is a merge. The
+    /// caller checks that this node shows no owner.
     AddSlots,
     /// Closes and forces slots: those of a lost shard, and an imported slot in a shard without
     /// members, as SETSLOT NODE does in Redis.
