@@ -193,6 +193,9 @@ impl Cluster {
                 lost.push((span, owner, is_forced(status)));
             }
         }
+        if self.me().is_primary() {
+            warn_of_dirty_slots(&statuses.within(&lost.iter().map(|it| (it.0, ())).collect()));
+        }
         self.mark_first_owners(rows);
         self.choose_heir(&lost);
     }
@@ -536,6 +539,23 @@ impl Cluster {
         self.update_slots();
         self.slot_states.learn_ends(&ended, &self.leaders);
         self.mark(Todo::SLOTS);
+    }
+}
+
+/// Names the `lost` slots whose keys will be deleted, although no move has copied them.
+fn warn_of_dirty_slots(lost: &Ranges<Status<ShardId>>) {
+    let dirty = lost.select(|status| match (status.newest, status.keys) {
+        (Some(newest), Keys::Stamped { stamp, migrating_to: None, moved: None }) => {
+            !stamp.is_split_from(&newest)
+        }
+        _ => false,
+    });
+    if let Some((span, ())) = dirty.iter().next() {
+        log::warn!(
+            "Deleting keys in dirty slot {} and {} more, as soon as the new owner agrees.",
+            span.first(),
+            to_set(&dirty).len() - 1
+        );
     }
 }
 

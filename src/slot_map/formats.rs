@@ -60,7 +60,7 @@ impl<Id: Copy> Version<Id> {
 
     /// Whether a merge may lie between this stamp and `other`, in either history. Two merges that
     /// did not know of each other may have the same number.
-    pub(super) fn is_split_from(&self, other: &Self) -> bool {
+    pub fn is_split_from(&self, other: &Self) -> bool {
         self.merged != other.merged || self.merged > 0 && self.merged == self.forces
     }
 
