@@ -102,7 +102,7 @@ MUTATIONS = [
      ("rules.rs", "!is_keeper", "true"),
      ("rules.rs", "!self.has_keys || self.slot.record.keys == Keys::Discarded", "true")),
     ("9-pass-on", "members-leave",
-     ("mod.rs", "self.pass_on()", "()")),
+     ("mod.rs", "self.pass_on(slots)", "()")),
     ("9-take-back", "plain-operator",
      ("rules.rs", "self.is_forgotten(newest.owner)", "false")),
     ("9-forgotten-skips-nobody", "members-forget",

@@ -135,8 +135,10 @@ impl Cluster {
         }
         let changes = self.slot_states.take_changes();
         let slots = if has_new_leaders { Slots::all() } else { changes.slots };
-        self.slot_states.name_ends(&slots);
-        let statuses = self.slot_states.statuses(&slots);
+        let mut statuses = self.slot_states.statuses(&slots);
+        if self.slot_states.name_ends(&statuses) {
+            statuses = self.slot_states.statuses(&slots);
+        }
         // A new term or force must exceed all numbers in the map.
         let versions = statuses.iter().filter_map(|(_, status)| status.newest);
         let terms = self.slot_states.map().terms().0.values().copied();

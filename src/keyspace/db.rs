@@ -128,9 +128,11 @@ impl Db {
     }
 
     pub(super) fn set_hidden(&mut self, hidden: Option<Arc<SlotSet>>) {
-        let is_hidden = |slot| hidden.as_ref().is_some_and(|hidden| hidden.contains(slot));
-        self.counts.keys.set_hidden(is_hidden);
-        self.counts.expires.set_hidden(is_hidden);
+        for slot in self.hidden.iter().chain(&hidden).flat_map(|slots| slots.iter()) {
+            let is_hidden = hidden.as_ref().is_some_and(|hidden| hidden.contains(slot));
+            self.counts.keys.set_hidden(slot, is_hidden);
+            self.counts.expires.set_hidden(slot, is_hidden);
+        }
         self.hidden = hidden;
     }
 

@@ -139,15 +139,12 @@ impl SlotCounts {
         self.per_slot.get(slot.index()).is_some_and(|&count| count >= HIDDEN)
     }
 
-    /// Hides exactly the slots for which `is_hidden` returns true.
-    pub(super) fn set_hidden(&mut self, is_hidden: impl Fn(Slot) -> bool) {
-        for slot in (0..self.per_slot.len() as u16).map(Slot) {
-            if is_hidden(slot) != self.is_hidden(slot) {
-                let count = self.in_slot(slot) as i32;
-                self.add(slot, -count);
-                self.per_slot[slot.index()] ^= HIDDEN;
-                self.add(slot, count);
-            }
+    pub(super) fn set_hidden(&mut self, slot: Slot, is_hidden: bool) {
+        if is_hidden != self.is_hidden(slot) && !self.per_slot.is_empty() {
+            let count = self.in_slot(slot) as i32;
+            self.add(slot, -count);
+            self.per_slot[slot.index()] ^= HIDDEN;
+            self.add(slot, count);
         }
     }
 

@@ -507,18 +507,17 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     /// Does all that is due for some slots. Call this for the slots that have changed or got
     /// answers, and for all slots when the [`Context`] has changed.
     pub fn advance(&mut self, slots: &Slots, cx: &Context<'_, Id>) {
-        self.pass_on();
+        self.pass_on(slots);
         self.decide(slots, cx, |it, ()| it.advance());
     }
 
     /// Gives the slots of shards that this node has left to its present shard (invariant 9). An
     /// ended shard has no log, so these versions enter the map at once.
-    fn pass_on(&mut self) {
+    fn pass_on(&mut self, slots: &Slots) {
         if !self.ended.values().any(|&end| end == End::Left) {
             return;
         }
-        self.announce(&self.slots.filter_map(|slot| {
-            let known = slot.known?;
+        self.announce(&self.gossip(slots).versions.filter_map(|known| {
             let give = Kind::Give { keeper: known.keeper() };
             let has_left = self.ended.get(&known.owner) == Some(&End::Left);
             has_left.then(|| known.next(self.terms.of(known.owner), self.me, give))

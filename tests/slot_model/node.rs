@@ -294,11 +294,8 @@ impl Node {
         let all = Slots::all();
         match event {
             Event::Win { map, log, term, nonce } => {
-                self.file = Saved {
-                    map: (*map).clone(),
-                    ended: self.saved.ended.clone(),
-                    ..Saved::default()
-                };
+                let ended = self.saved.ended.clone();
+                self.file = Saved { map: (*map).clone(), ended, ..Saved::default() };
                 self.start(&log, term, nonce);
             }
             Event::Restart { log, nonce } => self.start(&log, self.term, nonce),

@@ -100,14 +100,17 @@ impl SlotStates {
 
     /// A search would wait for ever for a keeper that had ended before this node came.
     pub(crate) fn learn_ends(&mut self, ended: &BTreeMap<ShardId, End>, leaders: &Leaders) {
+        let mut has_news = false;
         for (&shard, &end) in ended.iter().filter(|(_, end)| **end != End::Left) {
-            let is_known = self.map().ended().contains_key(&shard);
+            let is_known = self.map().ended().contains_key(&shard)
+                || self.unnamed_ends.contains(&(shard, end));
             if !is_known && leaders.any_node(shard).is_none() {
                 self.on_shard_end(shard, end);
+                has_news = true;
             }
         }
-        if !ended.is_empty() {
-            self.name_ends(&Slots::all());
+        if has_news {
+            self.name_ends(&self.statuses(&Slots::all()));
         }
     }
 

@@ -82,6 +82,8 @@ pub struct SlotStates {
     /// A summary of the map for each slot, for frequent questions.
     states: Ranges<SlotState>,
     changes: Changes,
+    /// The slots for which a rule may be due.
+    due: Slots,
     /// The records of a log that belongs to another shard.
     stray: Option<(ShardId, SlotEntry)>,
     /// Open slots from nodes.conf, which the data files may lack. Redis keeps them only there.
@@ -99,8 +101,6 @@ struct Primary {
     /// The epoch of the term.
     term: u64,
     commits: Commits,
-    /// The slots for which a rule may be due.
-    due: Slots,
     /// The slots whose questions are new.
     unasked: Slots,
     /// The slots with questions that lack an answer.
@@ -131,6 +131,7 @@ impl SlotStates {
             map: SlotMap::start(shard, saved),
             states: Ranges::of(Span::ALL, SlotState::EMPTY),
             changes: Changes::default(),
+            due: Slots::all(),
             stray: None,
             reopened: BTreeMap::new(),
             imports: Vec::new(),
@@ -234,7 +235,6 @@ impl SlotStates {
         }
         if let Some(primary) = &mut self.primary {
             output.entries.into_iter().for_each(|entry| primary.commits.push(entry));
-            primary.due.set_all(&output.changed);
             primary.unasked.set_all(&output.changed);
         }
         if output.save != Save::No {
@@ -244,6 +244,7 @@ impl SlotStates {
             self.digest.update(&self.map.gossip(&output.changed));
         }
         self.changes.announced.set_all(&output.announced);
+        self.due.set_all(&output.changed);
         self.note_changed(&output.changed);
         result
     }
@@ -398,13 +399,11 @@ impl SlotStates {
         self.unnamed_ends.push_back((shard, end));
     }
 
-    /// Tells the map of the ended shards that it names for `slots`. Most ended shards never had a
-    /// slot, and would only make nodes.conf longer.
-    pub(super) fn name_ends(&mut self, slots: &Slots) {
-        if self.unnamed_ends.is_empty() {
-            return;
-        }
-        for (_, status) in self.statuses(slots).iter() {
+    /// Tells the map of the ended shards that `statuses` name, and returns whether there are any.
+    /// Most ended shards never had a slot, and would only make nodes.conf longer.
+    pub(super) fn name_ends(&mut self, statuses: &Ranges<Status<ShardId>>) -> bool {
+        let unnamed = self.unnamed_ends.len();
+        for (_, status) in statuses.iter() {
             let newest = status.newest;
             let named =
                 [newest.map(|it| it.owner), newest.and_then(|it| it.keeper()), peer(status)];
@@ -414,6 +413,7 @@ impl SlotStates {
                 self.change(|map| map.set_end(shard, Some(end)));
             }
         }
+        self.unnamed_ends.len() < unnamed
     }
 
     /// Call this when any shard has a new leader. A shard that has a primary has not ended.
@@ -490,13 +490,13 @@ impl SlotStates {
 
     /// Whether [`SlotStates::advance`] has work.
     pub(super) fn is_due(&self) -> bool {
-        self.primary.as_ref().is_some_and(|primary| !primary.due.is_empty())
+        !self.due.is_empty()
     }
 
     /// Lets the next [`SlotStates::advance`] repeat the questions that lack an answer.
     pub(super) fn ask_again(&mut self) {
         if let Some(primary) = &mut self.primary {
-            primary.due.set_all(&primary.asking);
+            self.due.set_all(&primary.asking);
             primary.unasked.set_all(&primary.asking);
         }
     }
@@ -522,13 +522,14 @@ impl SlotStates {
     ) -> Questions<ShardId> {
         let compared_epoch = cx.knows_foreign_node.then_some(cx.config_epoch);
         let Some(primary) = &mut self.primary else {
-            self.change(|map| map.advance(&Slots::default(), cx));
+            let due = take(&mut self.due);
+            self.change(|map| map.advance(&due, cx));
             return Questions::new();
         };
         if std::mem::replace(&mut primary.compared_epoch, compared_epoch) != compared_epoch {
-            primary.due = Slots::all();
+            self.due = Slots::all();
         }
-        let (due, unasked) = (take(&mut primary.due), take(&mut primary.unasked));
+        let (due, unasked) = (take(&mut self.due), take(&mut primary.unasked));
         self.change(|map| map.advance(&due, cx));
         self.repair_open_slots(&due, cx);
         let questions = self.map.questions(&unasked, cx);
@@ -585,7 +586,7 @@ impl SlotStates {
         cx: &Context<'_, ShardId>,
     ) -> Message<ShardId, Answer<ShardId>> {
         if let Some(primary) = &mut self.primary {
-            primary.due.set_all(&questions.body.select(|_| true));
+            self.due.set_all(&questions.body.select(|_| true));
             if has_keys {
                 // A power failure could still undo the take. The copy would then be the only one.
                 let releases = questions.body.select(|it| matches!(it, Question::Release(_)));
@@ -613,7 +614,7 @@ impl SlotStates {
         self.change(|map| map.on_answers(from, answers));
         let Some(primary) = &mut self.primary else { return };
         if !answers.body.is_empty() {
-            primary.due.set_all(&answers.body.select(|_| true));
+            self.due.set_all(&answers.body.select(|_| true));
             primary.asked.remove(&from);
         } else if let Some(asked) = primary.asked.get_mut(&from) {
             let after_load_ms = asked.starting_until_ms.min(boot_ms + ANSWER_MS);
