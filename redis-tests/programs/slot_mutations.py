@@ -17,7 +17,6 @@ from mutations import main
 MUTATIONS = [
     ("1-greater-wins", "members-2",
      ("slot.rs", "Some(version) > self.known", "true"),
-     ("mod.rs", "Some(new) > slot.known", "true"),
      ("mod.rs", "new.known >= old.known", "true")),
     ("1-own-versions-are-saved", "plain-unsaved",
      ("mod.rs", "«Save::Now»;\n            // Only heartbeats", "Save::Later")),

@@ -139,6 +139,18 @@ pub struct Context<'a, Id> {
     pub others_epoch: u64,
 }
 
+impl<Id> Context<'_, Id> {
+    /// Those of `slots` that are [occupied](Context::occupied).
+    pub fn with_keys(&self, slots: &Slots) -> Slots {
+        let mut found = Slots::default();
+        for (span, ()) in slots.iter() {
+            let occupied = (self.occupied)(span).within(&span.into());
+            occupied.iter().for_each(|(span, ())| found.push(span, ()));
+        }
+        found
+    }
+}
+
 /// The condition of another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Peer {
@@ -249,7 +261,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
             let Slot { view, record: Record { keys, .. }, .. } = *slot;
             Status { route, newest: slot.newest(), keys, view, migration: slot.work.migration }
         };
-        slots.zip(&self.slots).map(|(span, (), slot)| (span, status(slot))).collect()
+        slots.zip_map(&self.slots, |(), slot| Some(status(slot)))
     }
 
     /// The newest term of each shard.
@@ -416,8 +428,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
 
     /// The map for some slots. Heartbeats and votes carry it for all slots.
     pub fn gossip<T>(&self, slots: &Ranges<T>) -> Gossip<Id> {
-        let known = slots.zip(&self.slots).filter_map(|(span, _, it)| Some((span, it.known?)));
-        Gossip { terms: self.terms.clone(), versions: known.collect() }
+        let versions = slots.zip_map(&self.slots, |_, slot| slot.known);
+        Gossip { terms: self.terms.clone(), versions }
     }
 
     /// Learns the newer terms and versions in the map of another node.
@@ -427,9 +439,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
     }
 
     fn learn(&mut self, versions: &Ranges<Version<Id>>) {
-        let newer = versions.zip(&self.slots).filter(|&(_, &new, slot)| Some(new) > slot.known);
-        let newer: Ranges<_> = newer.map(|(span, &new, _)| (span, new)).collect();
-        self.update(&newer, |slot, &version| slot.learn(version));
+        self.update(versions, |slot, &version| slot.learn(version));
     }
 
     /// Learns the newer ones of some terms.
@@ -634,19 +644,18 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         rule: impl Fn(&mut Decision<'_, Id>, &T) -> R,
     ) -> Ranges<R> {
         let (me, terms, ended) = (self.me, &self.terms, &self.ended);
-        let mut results = Ranges::default();
-        for (span, item, slot) in items.zip(&self.slots) {
-            let [without_keys, with_keys] = [false, true].map(|has_keys| {
-                rule(&mut Decision { me, terms, ended, cx, has_keys, slot: slot.clone() }, item)
-            });
-            // A look at the keys costs time for each slot, so it happens only if the keys matter.
-            let keys_matter = with_keys != without_keys;
-            results.push(span, without_keys);
-            if keys_matter {
-                let occupied = (cx.occupied)(span).within(&span.into());
-                occupied.iter().for_each(|(span, ())| results.set(span, with_keys.clone()));
-            }
-        }
+        let [mut results, with_keys] = [false, true].map(|has_keys| {
+            items.zip_map(&self.slots, |item, slot| {
+                Some(rule(
+                    &mut Decision { me, terms, ended, cx, has_keys, slot: slot.clone() },
+                    item,
+                ))
+            })
+        });
+        // A look at the keys costs time for each slot, so it happens only if the keys matter.
+        let keys_matter =
+            with_keys.zip_map(&results, |with, without| (with != without).then_some(()));
+        results.set_all(&with_keys.within(&cx.with_keys(&keys_matter)));
         results
     }
 
@@ -661,12 +670,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
             return Ranges::default();
         }
         let decided = self.evaluate(items, cx, |it, item| (rule(it, item), it.slot.clone()));
-        let mut records = Ranges::default();
-        for (span, (_, new), old) in decided.zip(&self.slots) {
-            if new.record != old.record {
-                records.push(span, new.record);
-            }
-        }
+        let records = decided
+            .zip_map(&self.slots, |(_, new), old| (new.record != old.record).then_some(new.record));
         self.update(&decided, |slot, (_, new)| slot.clone_from(new));
         self.append(records);
         decided.filter_map(|(result, _)| Some(result.clone()))
@@ -694,37 +699,33 @@ impl<Id: Copy + Ord> SlotMap<Id> {
 
     /// Puts versions that this node has made into the map.
     fn announce(&mut self, versions: &Ranges<Version<Id>>) {
-        for (span, &version, slot) in versions.zip(&self.slots) {
+        let announced = versions.zip_map(&self.slots, |&version, slot| {
             if Some(version) <= slot.known {
-                continue;
+                return None;
             }
             self.output.save = Save::Now;
             // Only heartbeats spread a merge, as in Redis. `redis-cli --cluster fix` gives up if
             // a node learns of the new owner between two of its commands.
-            if slot.known.is_none_or(|known| known.merged == version.merged) {
-                self.output.announced.set(span, ());
-            }
-        }
+            slot.known.is_none_or(|known| known.merged == version.merged).then_some(())
+        });
+        self.output.announced.set_all(&announced);
         self.learn(versions);
     }
 
     /// Each change of a slot passes here, so no rule can forget to save or to report it.
     fn update<T>(&mut self, items: &Ranges<T>, change: impl Fn(&mut Slot<Id>, &T)) {
-        let mut changed = Ranges::default();
-        for (span, item, old) in items.zip(&self.slots) {
+        let changed = items.zip_map(&self.slots, |item, old| {
             let mut new = old.clone();
             change(&mut new, item);
             assert!(new.known >= old.known, "the version of a slot never falls");
             if new.known != old.known || new.view != old.view {
                 self.output.save = self.output.save.max(Save::Later);
             }
-            if new.differs_for_caller(old) {
-                self.output.changed.set(span, ());
-            }
-            if new != *old {
-                changed.push(span, new);
-            }
-        }
+            (new != *old).then_some(new)
+        });
+        let shown =
+            changed.zip_map(&self.slots, |new, old| new.differs_for_caller(old).then_some(()));
+        self.output.changed.set_all(&shown);
         self.slots.set_all(&changed);
     }
 }

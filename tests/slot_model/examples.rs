@@ -98,8 +98,10 @@ fn ranges_behave_like_an_array() {
             let mut change = Ranges::default();
             for at in (step..).step_by(3).take(1 + round as usize % 10) {
                 let first = pick((round, at), 10);
-                let (last, value) =
-                    (9.min(first + pick((round, at + 1), 3)), pick((round, at + 2), 2));
+                let (last, value) = (
+                    9.min(first + pick((round, at + 1), 3)),
+                    pick((round, at + 2), 2 + round as usize % 3 * 20),
+                );
                 change.set(Span::new(edges[first], edges[last]).unwrap(), value);
                 array[first..=last].fill(Some(value));
             }

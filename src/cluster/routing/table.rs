@@ -71,8 +71,7 @@ impl Default for SlotTable {
 impl SlotTable {
     /// Replaces some rows. Returns the old and the new value of each row that has changed.
     pub(super) fn update(&mut self, rows: &Ranges<Row>) -> Ranges<(Row, Row)> {
-        let differing = rows.zip(&self.rows).filter(|(_, new, old)| new != old);
-        let changes: Ranges<_> = differing.map(|(span, &new, &old)| (span, (old, new))).collect();
+        let changes = rows.zip_map(&self.rows, |&new, &old| (new != old).then_some((old, new)));
         for (span, &(old, new)) in changes.iter() {
             (span.first()..=span.last()).for_each(|slot| self.update_indexes(Slot(slot), old, new));
         }

@@ -51,12 +51,13 @@ impl SlotStates {
         leaders: &Leaders,
         nodes: &Nodes,
     ) -> Gossip<ShardId> {
-        let Gossip { terms, mut versions } = self.map().gossip(slots);
+        let Gossip { terms, versions } = self.map().gossip(slots);
         let is_ours = |shard| {
             let primary = leaders.primary(shard).map(|it| &nodes[it]);
             primary.is_some_and(|it| it.is(NodeFlags::MYSELF) || it.has_slot_map())
         };
-        versions.retain(|it| it.kind != Kind::Claim || is_ours(it.owner));
+        let versions =
+            versions.filter_map(|&it| (it.kind != Kind::Claim || is_ours(it.owner)).then_some(it));
         Gossip { terms, versions }
     }
 

@@ -504,11 +504,7 @@ impl SlotStates {
     /// Ends the deletion of the stale slots that have no keys left.
     pub(super) fn note_trimmed(&mut self, cx: &Context<'_, ShardId>) {
         let stale = self.states.select(|state| state.keys == KeyState::Stale);
-        let mut left = Slots::default();
-        for (span, ()) in stale.iter() {
-            (cx.occupied)(span).iter().for_each(|(span, ())| left.push(span, ()));
-        }
-        let trimmed = stale.within(&left.complement());
+        let trimmed = stale.within(&cx.with_keys(&stale).complement());
         if !trimmed.is_empty() {
             self.change(|map| map.on_trimmed(&trimmed, cx));
         }

@@ -157,6 +157,9 @@ fn a_third_node_passes_a_new_owner_on() {
         sim.node(0).slots().owner(Slot(0)) == Some(sim.index(0, 1))
     });
     assert!(!sent(2, 0, MessageKind::Shard).is_empty());
+    sim.until("node 1 releases the copy through node 2", 5000, |sim| {
+        sim.node(0).slot_states.kept_slots().is_empty()
+    });
     sim.run(10);
     net::start_tap();
     sim.run(3000);

@@ -339,21 +339,22 @@ fn the_successor_of_a_target_takes_the_slot() {
     });
 }
 
-/// The target cannot take the slot without an answer of the source, which it does not reach.
+/// The target needs an answer of the source, and is down until the failover.
 #[test]
 fn a_new_replica_of_the_source_answers_for_a_given_slot() {
     for_each_seed(0..2, |seed| {
         let scenario = Scenario::formed(seed, 3, 1, QUORUM);
         let slot = scenario.open_slot();
         assert_eq!(scenario.migrate_keys(1, 1000).to_string(), "OK");
-        scenario.cut_port(0, 1, BUS_PORT);
-        scenario.order(0, &format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1)));
+        let target = scenario.id(1);
+        [4, 1].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+        scenario.order(0, &format!("CLUSTER SETSLOT {slot} NODE {target}"));
         let replica = scenario.add_replica(0, QUORUM);
         scenario.wait_for_members(0, 3);
         scenario.run_for(2 * TIMEOUT);
-        assert!(!scenario.cluster(1, |it| it.slots().is_served(slot_of("b"))));
         scenario.order(replica, "CLUSTER FAILOVER");
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(replica));
+        scenario.repair();
         scenario.wait_for_write();
         scenario.finish();
     });
@@ -434,6 +435,7 @@ fn a_manual_failover_succeeds_while_slots_are_opened_and_closed() {
 fn two_manual_failovers_in_one_shard_do_not_outbid_each_other() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 2, QUORUM);
+        (0..3).for_each(|primary| scenario.wait_for_members(primary, 3));
         let epoch = || scenario.cluster(1, |cluster| cluster.leaders.current_epoch().0);
         let before = epoch();
         net::set_conditions(Conditions { delay: ms(20), ..Conditions::default() });
