@@ -13,6 +13,9 @@ import sys
 sys.dont_write_bytecode = True
 from mutations import main
 
+# Two rules only spare the operator a repair. Without them, the rule for split slots saves the key.
+NO_SPLIT = ("rules.rs", "«self.has_keys» && matches!(", "false")
+
 # A name begins with the number of an invariant in src/slot_map/mod.rs. mutations.py has the format.
 MUTATIONS = [
     ("1-greater-wins", "members-2",
@@ -37,7 +40,7 @@ MUTATIONS = [
     ("3-migrating-keeps-stamp", "plain-keys",
      ("rules.rs", "if is_partial { «self.slot.record.keys» }",
       "Keys::Stamped { stamp: take, migrating_to: self.slot.record.migrating_to(),"
-      "moved: None }")),
+      "moved: None }"), NO_SPLIT),
     ("4-winner-renews", "plain-2",
      ("rules.rs", "self.is_taken() && self.newest().epoch < self.term()", "false")),
     ("4-renew-only-takes", "members-2",
@@ -78,7 +81,7 @@ MUTATIONS = [
     ("6-moved-copy-goes", "members-2",
      ("rules.rs", "moved: «Some(how)»", "None")),
     ("6-wait-for-source", "foreign-upgrade",
-     ("rules.rs", "self.slot.record.keys == Keys::Importing { from: shard }", "false")),
+     ("rules.rs", "self.slot.record.keys == Keys::Importing { from: shard }", "false"), NO_SPLIT),
     ("7-ask-before-delete", "plain-2",
      ("rules.rs", "if «self.slot.is_claimed_by(self.me)» {",
       "if self.slot.record.stamp().is_some() && self.newest().kind == Kind::Take"
@@ -88,7 +91,7 @@ MUTATIONS = [
     ("7-deletion-has-version", "plain-twice",
      ("rules.rs", "self.slot.write(self.newest(), keys)", "self.slot.record.keys = keys"),
      ("slot.rs", "self.record.stamp().is_some()", "true")),
-    ("7-newer-copy-wins", "plain-keys",
+    ("7-newer-copy-wins", "plain-2-keys",
      ("rules.rs", "Some(stamp) > own", "false")),
     ("8-answer-when-committed", "members-keys",
      ("rules.rs", "!self.slot.is_committed() || !self.cx.has_lease", "false"),
@@ -139,6 +142,8 @@ MUTATIONS = [
      ("mod.rs", "take.forces > cx.config_epoch", "false")),
     ("11-claim-releases-copy", "foreign-joins",
      ("rules.rs", "newest.kind == Kind::Claim", "false")),
+    ("11-claim-spares-open-keys", "foreign-open",
+     ("rules.rs", "matches!(newest.kind, Kind::Claim)", "false")),
     ("11-winner-takes-claim", "foreign-upgrade",
      ("rules.rs", "if «self.slot.is_claimed_by(self.me)» {", "false")),
     ("11-keeper-takes-back", "foreign-replica",

@@ -249,7 +249,9 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     /// Gives up the copy of a slot that another shard serves (invariant 7).
     fn release(&mut self) {
         let (newest, record) = (self.newest(), self.slot.record);
-        let is_forced = record.version.is_some_and(|own| own.forces < newest.forces);
+        // The claim for a vacant slot has no more forces than the version before it.
+        let is_forced = matches!(newest.kind, Kind::Claim)
+            || record.version.is_some_and(|own| own.forces < newest.forces);
         if self.is_split() || is_forced && record.migrating_to().is_some() && self.has_keys {
             // The new owner has not waited for these keys. `redis-cli --cluster fix` moves them.
             self.give_up_copy(Keys::Importing { from: newest.owner });

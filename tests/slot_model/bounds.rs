@@ -38,6 +38,7 @@ pub const CASES: &[(&str, &str)] = &[
     ("foreign-joins", "shards=3 members=all foreign=2 moves=2 faults=1 whole keys forget"),
     ("foreign-bumps", "shards=3 members=all foreign=01 moves=2 bumps=1 whole keys"),
     ("foreign-commands", "shards=3 members=all foreign=01 moves=1 commands=2 whole"),
+    ("foreign-open", "shards=2 members=all foreign=0 moves=1 commands=1 keys"),
     ("foreign-replica", "shards=2 members=all moves=2 faults=2 whole swap"),
     ("foreign-upgrade", "shards=2 members=all foreign=0 moves=2 faults=2 whole keys swap"),
     ("foreign-forget", "shards=3 members=all foreign=01 moves=1 faults=1 commands=2 whole forget"),
