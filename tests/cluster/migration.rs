@@ -84,7 +84,10 @@ fn fill(client: &mut Client) {
 
 #[test]
 fn all_types_of_all_databases_move_with_their_changes_and_survive_a_restart() {
-    let [mut target, mut source] = pair(&[("cluster-databases", "2"), ("appendonly", "yes")]);
+    // On a busy machine, DEBUG DIGEST stops a node for seconds.
+    let timeout = ("cluster-node-timeout", "15000");
+    let [mut target, mut source] =
+        pair(&[("cluster-databases", "2"), ("appendonly", "yes"), timeout]);
     let (empty, mut client) = (digest(&source), source.connect());
     fill(&mut client);
     begin_and_hold(&source, &target);
