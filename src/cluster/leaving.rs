@@ -100,7 +100,8 @@ pub enum MigrateStep {
     Fenced(Fence),
 }
 
-/// Waits for the commit of all changes so far. The offset is set when the log has these changes.
+/// The log offset that must be committed before the next step. `None` until the log has all
+/// earlier changes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Barrier(Option<u64>);
 

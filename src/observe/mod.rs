@@ -10,8 +10,8 @@
 //! - `system`: the last sample of the operating system's figures
 //! - `fields`: the typed list in which figures are reported. `core/info/` fills such lists.
 //!
-//! Only a command that reaches the `Triggers` goes to the command logs, MONITOR, slots and hot keys
-//! (`dispatch/measure.rs`).
+//! Most commands are only counted. `Triggers` decides which commands also go to the command logs,
+//! to MONITOR, and to the statistics of slots and hot keys (`dispatch/measure.rs`).
 
 pub mod command_log;
 pub mod durations;

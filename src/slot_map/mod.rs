@@ -48,8 +48,8 @@
 //!    cluster is up, the search skips unavailable shards, but never the keeper or the source of an
 //!    open import. It skips a starting shard only if it has found a stamp. If the newest stamp is
 //!    elsewhere, and has keys or belongs to an atomic move, the owner gives the slot there.
-//!    Otherwise the owner takes. If that stamp is elsewhere, the owner first deletes its own copy,
-//!    unless that copy has never moved.
+//!    Otherwise the owner takes. A newer, empty copy shows that the owner's own keys are outdated.
+//!    The owner then deletes its keys before the take, but only if a move has copied them.
 //! 7. **Deletion.** A shard with a stamp for the slot of another shard keeps asking the owner. A
 //!    serving owner gives the slot to a stamp that is newer than its own, and otherwise answers
 //!    "delete". Only invariants 6, 7 and 11 discard stamped keys, and none discards importing

@@ -92,7 +92,7 @@ impl Leaders {
         (before != self.table).then(|| before.ends_before(&self.table, nodes))
     }
 
-    /// The present primary of the shard of a node, as far as this node knows.
+    /// The last known primary of the shard of `node`. Returns `node` if no primary is known.
     pub fn leader_of(&self, node: NodeIndex, nodes: &Nodes) -> NodeIndex {
         self.primary(nodes[node].shard).or(nodes.primary_of(node)).unwrap_or(node)
     }

@@ -116,8 +116,8 @@ impl Role {
         self.paused_offset() == Some(PausedOffset::Final)
     }
 
-    /// Call this when the primary has begun a new term. The mark of the term makes the log longer,
-    /// so the manual failover needs a new offset.
+    /// Call this when the primary has begun a new term. A term begins with an entry in the log.
+    /// So the offset that the paused primary has announced is out of date.
     pub(crate) fn restart_manual_failover(&mut self) {
         match self.manual.as_mut().map(|manual| &mut manual.part) {
             Some(Part::Paused { offset, .. }) => *offset = PausedOffset::Open,

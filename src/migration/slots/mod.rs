@@ -21,7 +21,7 @@
 //! - A slot is in at most one export.
 //! - The log has each change that an export has not read.
 //! - A source gives only while writes are paused, and when it has sent each change of the slots.
-//! - The slots of an open import are hidden, and a running job will close that import.
+//! - Clients see no key of an import until the import ends. Each open import has a running job.
 //!
 //! | file | job |
 //! |---|---|
