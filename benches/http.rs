@@ -25,7 +25,7 @@ const OTHER_DATA_BYTES: usize = 64 << 20;
 fn core() -> Core {
     let config = Config::default().set("cluster-enabled", "yes").expect("a directive");
     let names = commands::table(&config).expect("a table of commands").full_names();
-    let now = Now { unix_us: 1_700_000_000_000_000 };
+    let now = Now::at(1_700_000_000_000_000);
     let mut core = Core::new(config, names, now);
     for _ in 0..CLIENTS {
         core.clients.add(now.ms());

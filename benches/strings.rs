@@ -27,7 +27,7 @@ impl Bench {
     fn new() -> Self {
         let config = Config::default();
         let table = redis_rust::commands::table(&config).expect("the table builds");
-        let now = Now { unix_us: 1_700_000_000_000_000 };
+        let now = Now::at(1_700_000_000_000_000);
         let mut core = Core::new(config, table.full_names(), now);
         let token = core.clients.add(now.ms());
         let mut client = core.clients.take(token).expect("just added");

@@ -22,7 +22,7 @@ impl SlotKeys for NoKeys {
 /// The data for an event at this time after the start, on a node whose log ends at `offset`.
 pub fn env(time_ms: u64, offset: u64) -> Env<'static> {
     let copied = Copied { offset, age_ms: Some(0), log_end: Some(offset), ..Copied::default() };
-    Env { now_ms: START_MS + time_ms, boot_ms: time_ms, keys: &NoKeys, copied }
+    Env { now_ms: START_MS + time_ms, keys: &NoKeys, copied }
 }
 
 /// The default directives. The bus port names the node.

@@ -31,7 +31,7 @@ pub struct Annotator {
     /// The database for the next command of the log, if the file still needs a SELECT before this
     /// command.
     select: Option<usize>,
-    /// The time of the last annotation without a command, in seconds since the Unix epoch.
+    /// The time of the last annotation without a command.
     noted_s: u64,
     pieces: Vec<Bytes>,
 }

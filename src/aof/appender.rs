@@ -99,9 +99,10 @@ impl Appender {
             return;
         }
         let mut pieces = self.annotator.collect(env.log, self.fed, env.history, now_s);
-        if env.config.aof_timestamp_enabled && now_s > self.stamped_s {
-            self.stamped_s = now_s;
-            pieces.insert(0, Bytes::from(format!("#TS:{now_s}\r\n")));
+        let unix_s = env.now.unix_s();
+        if env.config.aof_timestamp_enabled && unix_s > self.stamped_s {
+            self.stamped_s = unix_s;
+            pieces.insert(0, Bytes::from(format!("#TS:{unix_s}\r\n")));
         }
         self.writer.set_delay(env.flush_sleep_us);
         self.writer.write(pieces, end, self.annotator.has_position(), writers);

@@ -94,7 +94,7 @@ impl Aof {
         &self.rewrites
     }
 
-    /// The start of the running rewrite, in seconds since the Unix epoch.
+    /// The start of the running rewrite.
     #[inline]
     pub fn rewrite_started_s(&self) -> Option<u64> {
         match self.rewrite {

@@ -7,7 +7,7 @@ const GROUP_MS: u64 = 50;
 /// The maximum number of groups. Further changes join the last group.
 const GROUPS_MAX: usize = 64;
 
-/// The changes that are not on the disk. Times are in ms since the epoch.
+/// The changes that are not on the disk.
 pub struct Unsynced {
     /// For each group, oldest first: the offset of the log at its end, and its time.
     groups: VecDeque<(u64, u64)>,

@@ -16,7 +16,6 @@ pub(super) enum Change {
     End,
 }
 
-/// All times are on the clock for leases.
 #[derive(Debug, Default)]
 pub(super) struct Balancing {
     measuring_ms: Option<u64>,
@@ -37,12 +36,12 @@ impl Balancing {
     }
 
     /// Why the next plan should look at the slots. `is_requested` is the balance switch.
-    pub(super) fn urge(&self, is_requested: bool, reports: &Reports, boot_ms: u64) -> Option<Urge> {
+    pub(super) fn urge(&self, is_requested: bool, reports: &Reports, now_ms: u64) -> Option<Urge> {
         if is_requested {
             return Some(Urge::Requested);
         }
         let is_automatic = reports.values().any(|received| received.report.auto_balance);
-        (is_automatic && boot_ms >= self.next_look_ms).then_some(Urge::Automatic)
+        (is_automatic && now_ms >= self.next_look_ms).then_some(Urge::Automatic)
     }
 
     /// Takes note of a new plan. Removes the moves of a plan that was only a look.
@@ -51,16 +50,16 @@ impl Balancing {
         plan: &mut Plan,
         is_requested: bool,
         node_timeout_ms: u64,
-        boot_ms: u64,
+        now_ms: u64,
     ) -> Option<Change> {
-        self.measuring_ms = plan.needs_usage.then(|| self.measuring_ms.unwrap_or(boot_ms));
+        self.measuring_ms = plan.needs_usage.then(|| self.measuring_ms.unwrap_or(now_ms));
         let mut is_due = plan.is_growing && !plan.steps.is_empty();
         if plan.urge == Some(Urge::Automatic) {
             let is_uneven = !std::mem::take(&mut plan.steps).is_empty();
             is_due = std::mem::replace(&mut self.was_uneven, is_uneven) && is_uneven;
         }
         if plan.urge.is_some() {
-            self.next_look_ms = boot_ms + (node_timeout_ms / 3).clamp(LOOK_MS.0, LOOK_MS.1);
+            self.next_look_ms = now_ms + (node_timeout_ms / 3).clamp(LOOK_MS.0, LOOK_MS.1);
         }
         if is_requested {
             (plan.urge.is_some() && plan.steps.is_empty()).then_some(Change::End)

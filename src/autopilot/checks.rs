@@ -19,7 +19,7 @@ pub(super) fn read<T: DeserializeOwned>(
     cluster: &mut Cluster,
     now_ms: u64,
 ) -> Option<T> {
-    let error = match format::decode_within(text, Bounds::at(now_ms)) {
+    let error = match format::decode_within(text, Bounds::at(cluster.unix_ms(now_ms))) {
         Ok((value, _)) => return Some(value),
         Err(error) => error,
     };

@@ -120,7 +120,7 @@ impl<'a> Quorum<'a> {
 /// This node as an acceptor and as a proposer.
 pub(super) struct Founding {
     acceptor: Acceptor,
-    /// When this process has accepted its charter, in ms since the Unix epoch.
+    /// When this process has accepted its charter.
     accepted_ms: Option<u64>,
     rng: Rng,
 }

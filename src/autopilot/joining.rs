@@ -84,7 +84,7 @@ pub(super) struct Joining {
     founding: Founding,
     /// Whether this node has function libraries. They count as data, like keys.
     has_functions: bool,
-    /// Since when this new node waits for callers, on the clock for leases.
+    /// Since when this new node waits for callers.
     waiting_ms: Option<u64>,
     /// Whether an event of this turn needs a [`Joining::poll`].
     is_due: bool,
@@ -100,8 +100,8 @@ impl Joining {
         self.founding.acceptor()
     }
 
-    pub(super) fn expects_nodes(&self, cluster: &Cluster, boot_ms: u64) -> bool {
-        self.seeds.expects_nodes(cluster, boot_ms)
+    pub(super) fn expects_nodes(&self, cluster: &Cluster, now_ms: u64) -> bool {
+        self.seeds.expects_nodes(cluster, now_ms)
     }
 
     #[inline]
@@ -124,12 +124,12 @@ impl Joining {
         &mut self,
         has_functions: bool,
         cluster: &Cluster,
-        boot_ms: u64,
+        now_ms: u64,
     ) -> Vec<Box<str>> {
         self.has_functions = has_functions;
         // After the last name is removed, one more poll closes the probes.
         self.is_due |= self.seeds.has_names();
-        let due = self.seeds.update_names(cluster, boot_ms);
+        let due = self.seeds.update_names(cluster, now_ms);
         self.is_due |= self.seeds.has_names();
         due
     }
@@ -139,9 +139,9 @@ impl Joining {
         host: &str,
         addresses: Vec<IpAddr>,
         cluster: &Cluster,
-        boot_ms: u64,
+        now_ms: u64,
     ) {
-        self.seeds.on_lookup(host, addresses, cluster, boot_ms);
+        self.seeds.on_lookup(host, addresses, cluster, now_ms);
         self.wake();
     }
 
@@ -190,10 +190,10 @@ impl Joining {
                 self.founding.accept(&candidate.acceptor, env.now_ms);
             }
             if greeting.is_member() && greeter.is_vouched_for {
-                self.seeds.add_caller(&greeter.address, env.boot_ms);
+                self.seeds.add_caller(&greeter.address, env.now_ms);
             }
         }
-        self.seeds.on_greeting(greeter, greeting, env.boot_ms);
+        self.seeds.on_greeting(greeter, greeting, env.now_ms);
         self.wake();
     }
 
@@ -227,7 +227,7 @@ impl Joining {
         // Paxos needs promises that survive a crash, so the greeting waits for the sync of
         // nodes.conf. `Notice::StateSynced` then causes another call.
         if !cluster.is_new() || cluster.store.is_autopilot_state_synced() {
-            self.seeds.greet(self.greeting(cluster, env), cluster, env.boot_ms);
+            self.seeds.greet(self.greeting(cluster, env), cluster, env.now_ms);
         }
     }
 
@@ -307,7 +307,7 @@ impl Joining {
         if let Some((at, _)) = other {
             return Err(format!("the node at {at} has another cluster-name"));
         }
-        let waited_ms = env.boot_ms - *self.waiting_ms.get_or_insert(env.boot_ms);
+        let waited_ms = env.now_ms - *self.waiting_ms.get_or_insert(env.now_ms);
         let has_waited = waited_ms >= CALLERS_MS + cluster.settings.node_timeout_ms / 2;
         if cluster.settings.deployment.has_name() && !has_waited {
             return Err("this node looks for a cluster".into());

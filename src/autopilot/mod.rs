@@ -150,8 +150,8 @@ impl Autopilot {
         self.switches.is_paused()
     }
 
-    pub fn status(&self, cluster: &Cluster, boot_ms: u64) -> Status {
-        self.timeline.current_status(cluster, self.switches, self.settings, boot_ms)
+    pub fn status(&self, cluster: &Cluster, now_ms: u64) -> Status {
+        self.timeline.current_status(cluster, self.switches, self.settings, now_ms)
     }
 
     /// The last events. The oldest event is first.
@@ -163,12 +163,14 @@ impl Autopilot {
 
     /// Stops or continues the autopilot on all nodes (CLUSTER AUTOPILOT PAUSE and RESUME).
     pub fn set_paused(&mut self, is_paused: bool, cluster: &mut Cluster, env: Env) {
-        self.announce_switches(self.switches.with_pause(is_paused, env.now_ms), cluster, env);
+        let switches = self.switches.with_pause(is_paused, cluster.unix_ms(env.now_ms));
+        self.announce_switches(switches, cluster, env);
     }
 
     /// Asks the planner to even out the shards (CLUSTER BALANCE), or ends that request.
     pub fn set_balancing(&mut self, is_wanted: bool, cluster: &mut Cluster, env: Env) {
-        self.announce_switches(self.switches.with_balance(is_wanted, env.now_ms), cluster, env);
+        let switches = self.switches.with_balance(is_wanted, cluster.unix_ms(env.now_ms));
+        self.announce_switches(switches, cluster, env);
     }
 
     /// CLUSTER LEAVE, after [`planner::check_leaving`]. With `false`, CLUSTER LEAVE CANCEL.
@@ -184,8 +186,8 @@ impl Autopilot {
 
     /// Returns a new view if there is one. Otherwise the command must wait until
     /// [`Autopilot::has_view`], and ask again.
-    pub fn request_view(&mut self, needs_usage: bool, boot_ms: u64) -> Option<Picture> {
-        self.surveys.request_view(needs_usage, boot_ms)
+    pub fn request_view(&mut self, needs_usage: bool, now_ms: u64) -> Option<Picture> {
+        self.surveys.request_view(needs_usage, now_ms)
     }
 
     pub fn has_view(&self) -> bool {
@@ -210,15 +212,15 @@ impl Autopilot {
     /// `has_functions` is whether this node has function libraries.
     pub fn cron(&mut self, has_functions: bool, cluster: &mut Cluster, env: Env) {
         self.ticks += 1;
-        let names = self.joining.cron(has_functions, cluster, env.boot_ms);
+        let names = self.joining.cron(has_functions, cluster, env.now_ms);
         self.actions.extend(names.into_iter().map(Action::LookUp));
         self.open_slots.watch(cluster, env);
         if cluster.settings.has_seeds() && !self.is_paused() {
             orders::forget_node_without_address(cluster, env.now_ms);
         }
-        self.surveys.cron(env.boot_ms);
+        self.surveys.cron(env.now_ms);
         self.end_survey_if_over(cluster, env);
-        if self.surveys.is_due(env.boot_ms) {
+        if self.surveys.is_due(env.now_ms) {
             self.begin_survey_if_wanted(cluster, env);
         }
         // Without seeds, the planner rests until a node has work for it.
@@ -247,8 +249,8 @@ impl Autopilot {
             self.joining.send_greetings(cluster, env);
         }
         if let Some(ended) = self.surveys.take_ended() {
-            let has_work = self.plans(cluster, env.boot_ms) && self.plan(ended, cluster, env);
-            self.surveys.schedule(has_work, cluster.nodes().len(), env.boot_ms);
+            let has_work = self.plans(cluster, env.now_ms) && self.plan(ended, cluster, env);
+            self.surveys.schedule(has_work, cluster.nodes().len(), env.now_ms);
         }
         self.outbox.send_some(cluster, env.now_ms);
     }
@@ -260,7 +262,7 @@ impl Autopilot {
 
     /// Takes the result of [`Action::LookUp`]. `addresses` is empty after a failure.
     pub fn on_lookup(&mut self, host: &str, addresses: Vec<IpAddr>, cluster: &Cluster, env: Env) {
-        self.joining.on_lookup(host, addresses, cluster, env.boot_ms);
+        self.joining.on_lookup(host, addresses, cluster, env.now_ms);
     }
 
     /// Answers [`Action::Report`].
@@ -274,7 +276,7 @@ impl Autopilot {
     ) {
         let report = Box::new(Report::new(facts, self.settings, self.open_slots, cluster, env));
         let (nonce, switches) = (question.nonce, self.switches);
-        self.orders.on_reported(to, nonce, env.boot_ms);
+        self.orders.on_reported(to, nonce, env.now_ms);
         Message::Report { nonce, switches, report }.send(&[to], cluster);
     }
 
@@ -324,7 +326,7 @@ impl Autopilot {
                 if let Some(news) = news
                     && sender.id != cluster.me().id
                 {
-                    self.timeline.on_news(news, env.boot_ms);
+                    self.timeline.on_news(news, env.now_ms);
                 }
                 self.actions.push(Action::Report { to: sender.id, question });
             }
@@ -341,10 +343,10 @@ impl Autopilot {
                 self.end_survey_if_over(cluster, env);
             }
             Message::Order { nonce, order } => self.on_order(sender.id, nonce, order, cluster, env),
-            Message::Events { events } => self.timeline.on_events(events),
+            Message::Events { events } => self.timeline.on_events(events, env.now_ms),
             Message::Wake { switches } => {
                 self.merge_switches(switches, cluster, env.now_ms);
-                self.surveys.wake(env.boot_ms);
+                self.surveys.wake(env.now_ms);
             }
             Message::Release {} => orders::release(sender.id, cluster, env),
         }
@@ -377,7 +379,7 @@ impl Autopilot {
 
     fn announce_switches(&mut self, switches: Switches, cluster: &mut Cluster, env: Env) {
         self.merge_switches(switches, cluster, env.now_ms);
-        self.surveys.wake(env.boot_ms);
+        self.surveys.wake(env.now_ms);
         self.outbox.post_to_others(&Message::Wake { switches }, cluster);
     }
 
@@ -402,15 +404,15 @@ impl Autopilot {
         }
     }
 
-    fn plans(&self, cluster: &Cluster, boot_ms: u64) -> bool {
+    fn plans(&self, cluster: &Cluster, now_ms: u64) -> bool {
         let has_cause = cluster.settings.has_seeds()
-            || self.surveys.is_awake(boot_ms)
+            || self.surveys.is_awake(now_ms)
             || self.timeline.has_news();
         has_cause && leader::is_planner(cluster)
     }
 
     fn begin_survey_if_wanted(&mut self, cluster: &Cluster, env: Env) {
-        let plans = self.plans(cluster, env.boot_ms);
+        let plans = self.plans(cluster, env.now_ms);
         if !plans && !self.surveys.is_wished() {
             return;
         }
@@ -418,18 +420,18 @@ impl Autopilot {
         let since_ms = self.balancing.measuring_ms().max(wished_ms);
         let question = Question {
             nonce: self.rng.next_u64(),
-            measured_within_ms: since_ms.map(|since_ms| env.boot_ms - since_ms),
+            measured_within_ms: since_ms.map(|since_ms| env.now_ms - since_ms),
             is_urgent: wished_ms.is_some() || self.timeline.is_active(),
         };
-        let asked = self.surveys.begin(question.nonce, cluster, env.boot_ms);
+        let asked = self.surveys.begin(question.nonce, cluster, env.now_ms);
         let news = plans.then(|| self.timeline.take_news());
         self.outbox.post(&Message::Ask { question, switches: self.switches, news }, asked);
     }
 
     fn end_survey_if_over(&mut self, cluster: &Cluster, env: Env) {
-        self.surveys.end_if_over(env.boot_ms, |nonce, reports| {
+        self.surveys.end_if_over(env.now_ms, |nonce, reports| {
             let mut picture = Picture::new(nonce, reports, self.settings, cluster, env);
-            picture.view.is_calm &= !self.joining.expects_nodes(cluster, env.boot_ms);
+            picture.view.is_calm &= !self.joining.expects_nodes(cluster, env.now_ms);
             picture
         });
     }
@@ -442,10 +444,10 @@ impl Autopilot {
             return false;
         }
         let is_requested = self.switches.wants_balance();
-        picture.view.policy.balance = self.balancing.urge(is_requested, &reports, env.boot_ms);
+        picture.view.policy.balance = self.balancing.urge(is_requested, &reports, env.now_ms);
         let mut plan = planner::plan(&picture.view);
         let timeout_ms = cluster.settings.node_timeout_ms;
-        match self.balancing.follow(&mut plan, is_requested, timeout_ms, env.boot_ms) {
+        match self.balancing.follow(&mut plan, is_requested, timeout_ms, env.now_ms) {
             Some(balancing::Change::Begin) => {
                 self.set_balancing(true, cluster, env);
                 plan.obstacle.get_or_insert_with(|| "a balance begins".into());

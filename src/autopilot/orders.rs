@@ -26,9 +26,9 @@ pub(super) struct Orders {
 }
 
 impl Orders {
-    pub(super) fn on_reported(&mut self, to: NodeId, nonce: u64, boot_ms: u64) {
-        self.reported.retain(|_, &mut (_, at_ms)| boot_ms - at_ms < VALID_MS);
-        self.reported.insert(to, (nonce, boot_ms));
+    pub(super) fn on_reported(&mut self, to: NodeId, nonce: u64, now_ms: u64) {
+        self.reported.retain(|_, &mut (_, at_ms)| now_ms - at_ms < VALID_MS);
+        self.reported.insert(to, (nonce, now_ms));
     }
 
     /// Decides whether this node obeys an order. An order changes this node, so all earlier reports
@@ -42,7 +42,7 @@ impl Orders {
         env: Env,
     ) -> bool {
         let is_current =
-            |&(sent, at_ms): &(u64, u64)| sent == nonce && env.boot_ms - at_ms < VALID_MS;
+            |&(sent, at_ms): &(u64, u64)| sent == nonce && env.now_ms - at_ms < VALID_MS;
         // An operator may send REPLACE-LOST to any node. A claim takes only slots that are lost.
         let may_order = matches!(order, Order::Claim { .. })
             || cluster.nodes().find(&from).is_some_and(|sender| leader::may_plan(cluster, sender));
@@ -106,7 +106,7 @@ pub(super) fn perform(
 
 /// Lets this primary commit a list of members without `replica`, if the shard can spare it.
 pub(super) fn release(replica: NodeId, cluster: &mut Cluster, env: Env) {
-    cluster.with_role(|role, cx| role.release_member(replica, VALID_MS, env.boot_ms, cx));
+    cluster.with_role(|role, cx| role.release_member(replica, VALID_MS, env.now_ms, cx));
 }
 
 /// How long the ID of a failed node is banned. The node may only be down for a while. So the ban
@@ -173,7 +173,7 @@ fn forget_replica(id: NodeId, outbox: &mut Outbox, cluster: &mut Cluster, env: E
     }
     if cluster.role.shard().saved().lists.contains(id) {
         release(id, cluster, env);
-    } else if cluster.role.has_lease(env.boot_ms)
+    } else if cluster.role.has_lease(env.now_ms)
         && forget(id, short_ban_s(cluster), cluster, env.now_ms)
     {
         outbox.post_heartbeats(cluster);

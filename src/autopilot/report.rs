@@ -82,7 +82,7 @@ impl Report {
         let has_copy = cluster.me().is_replica() && (term.is_some() || env.copied.age_ms.is_some());
         Report {
             is_leaving: cluster.peers.is_leaving_cluster(),
-            is_ready: !env.copied.is_loading && is_ready(&facts, cluster, env.boot_ms),
+            is_ready: !env.copied.is_loading && is_ready(&facts, cluster, env.now_ms),
             is_busy: facts.is_migrating
                 || cluster.moves().has_pending_moves()
                 || cluster.role.is_in_manual_failover()
@@ -99,11 +99,11 @@ impl Report {
 }
 
 /// A primary is ready if it can commit. A replica is ready if it is in sync and counts for commits.
-fn is_ready(facts: &Facts, cluster: &Cluster, boot_ms: u64) -> bool {
+fn is_ready(facts: &Facts, cluster: &Cluster, now_ms: u64) -> bool {
     let (shard, me) = (cluster.role.shard(), cluster.me());
     if me.is_primary() {
         let is_changing_members = !shard.members().former.is_empty();
-        return cluster.role.has_lease(boot_ms)
+        return cluster.role.has_lease(now_ms)
             && !cluster.members().lacks_members()
             && !is_changing_members;
     }
@@ -140,10 +140,10 @@ impl OpenSlots {
         *self = match *self {
             _ if count == 0 => OpenSlots::None,
             OpenSlots::Moving { progress: old, since_ms } if old == progress => {
-                if env.boot_ms - since_ms < patience_ms { *self } else { OpenSlots::Abandoned }
+                if env.now_ms - since_ms < patience_ms { *self } else { OpenSlots::Abandoned }
             }
             OpenSlots::Abandoned => OpenSlots::Abandoned,
-            _ => OpenSlots::Moving { progress, since_ms: env.boot_ms },
+            _ => OpenSlots::Moving { progress, since_ms: env.now_ms },
         };
     }
 }

@@ -95,16 +95,16 @@ impl Probe {
     fn update_link(&mut self, address: SocketAddr, cluster: &mut Cluster, env: Env) {
         let is_wanted = cluster.is_new() || !self.is_in_touch(cluster);
         let patience_ms = cluster.settings.node_timeout_ms.clamp(PATIENCE_MS, REST_MS);
-        let is_late = env.boot_ms - self.heard_ms > patience_ms + pause_ms(cluster);
+        let is_late = env.now_ms - self.heard_ms > patience_ms + pause_ms(cluster);
         let is_over =
             |it: &mut LinkId| !is_wanted || is_late || cluster.peers.links().get(*it).is_none();
         if let Some(link) = self.link.take_if(is_over) {
             cluster.peers.close_link(link);
-            (self.answer, self.due_ms) = (None, self.due_ms.min(env.boot_ms + HURRY_MS));
+            (self.answer, self.due_ms) = (None, self.due_ms.min(env.now_ms + HURRY_MS));
         }
-        if self.link.is_none() && is_wanted && env.boot_ms >= self.due_ms {
+        if self.link.is_none() && is_wanted && env.now_ms >= self.due_ms {
             self.link = Some(cluster.peers.open_probe(address, env.now_ms));
-            (self.heard_ms, self.due_ms) = (env.boot_ms, env.boot_ms + HURRY_MS);
+            (self.heard_ms, self.due_ms) = (env.now_ms, env.now_ms + HURRY_MS);
         }
     }
 }
@@ -122,7 +122,6 @@ fn is_reached(node: &Node, cluster: &Cluster) -> bool {
     node.is(NodeFlags::MYSELF) || has_answered && !node.is(NodeFlags::FAILING)
 }
 
-/// All times are on the clock for leases.
 #[derive(Debug, Default)]
 pub(super) struct Seeds {
     names: BTreeMap<Box<str>, Name>,
@@ -143,7 +142,7 @@ impl Seeds {
     }
 
     /// Follows the directive, and returns the names whose lookup is due.
-    pub(super) fn update_names(&mut self, cluster: &Cluster, boot_ms: u64) -> Vec<Box<str>> {
+    pub(super) fn update_names(&mut self, cluster: &Cluster, now_ms: u64) -> Vec<Box<str>> {
         let seeds =
             if cluster.peers.has_left_cluster() { &[][..] } else { &cluster.settings.seeds };
         self.names.retain(|host, _| seeds.iter().any(|seed| seed.host == *host));
@@ -153,7 +152,7 @@ impl Seeds {
             let name = self.names.entry(host.clone()).or_insert_with(new);
             if let Ok(ip) = host.parse() {
                 name.addresses = vec![ip];
-            } else if name.due_ms.take_if(|due_ms| boot_ms >= *due_ms).is_some() {
+            } else if name.due_ms.take_if(|due_ms| now_ms >= *due_ms).is_some() {
                 due.push(host.clone());
             }
         }
@@ -165,7 +164,7 @@ impl Seeds {
         host: &str,
         mut addresses: Vec<IpAddr>,
         cluster: &Cluster,
-        boot_ms: u64,
+        now_ms: u64,
     ) {
         // Each address must answer, but a node with IPv4 and IPv6 may listen on only one of them.
         if addresses.iter().any(IpAddr::is_ipv4) {
@@ -173,23 +172,23 @@ impl Seeds {
         }
         addresses.truncate(ADDRESSES_MAX);
         if let Some(name) = self.names.get_mut(host) {
-            *name = Name { addresses, due_ms: Some(boot_ms + pause_ms(cluster)) };
+            *name = Name { addresses, due_ms: Some(now_ms + pause_ms(cluster)) };
         }
     }
 
     /// Treats the address of a caller as a seed for a while.
-    pub(super) fn add_caller(&mut self, address: &Address, boot_ms: u64) {
+    pub(super) fn add_caller(&mut self, address: &Address, now_ms: u64) {
         if let Ok(ip) = address.ip.parse() {
-            self.caller = Some((SocketAddr::new(ip, address.bus_port), boot_ms));
+            self.caller = Some((SocketAddr::new(ip, address.bus_port), now_ms));
         }
     }
 
-    fn addresses(&self, seeds: &[Seed], boot_ms: u64) -> impl Iterator<Item = SocketAddr> {
+    fn addresses(&self, seeds: &[Seed], now_ms: u64) -> impl Iterator<Item = SocketAddr> {
         let named = seeds.iter().flat_map(|seed| {
             let ips = self.names.get(&seed.host).into_iter().flat_map(|name| &name.addresses);
             ips.map(|&ip| SocketAddr::new(ip, seed.bus_port))
         });
-        let caller = self.caller.filter(|&(_, at_ms)| boot_ms - at_ms < 2 * REST_MS);
+        let caller = self.caller.filter(|&(_, at_ms)| now_ms - at_ms < 2 * REST_MS);
         named.chain(caller.map(|(address, _)| address))
     }
 
@@ -199,8 +198,8 @@ impl Seeds {
     pub(super) fn update_probes(&mut self, cluster: &mut Cluster, env: Env) {
         let mut old = std::mem::take(&mut self.probes);
         let mut probes = BTreeMap::new();
-        for address in self.addresses(&cluster.settings.seeds, env.boot_ms) {
-            let new = || Probe { named_ms: env.boot_ms, ..Probe::default() };
+        for address in self.addresses(&cluster.settings.seeds, env.now_ms) {
+            let new = || Probe { named_ms: env.now_ms, ..Probe::default() };
             probes.entry(address).or_insert_with(|| old.remove(&address).unwrap_or_else(new));
         }
         old.into_values()
@@ -227,13 +226,13 @@ impl Seeds {
 
     /// Whether the seeds name a node that will probably join soon. Either the address is recent, or
     /// a node of this cluster answers there that this node has forgotten.
-    pub(super) fn expects_nodes(&self, cluster: &Cluster, boot_ms: u64) -> bool {
+    pub(super) fn expects_nodes(&self, cluster: &Cluster, now_ms: u64) -> bool {
         let patience_ms = cluster.settings.node_timeout_ms.saturating_mul(NEWCOMER_TIMEOUTS);
         let is_unknown = |it: &&Probe| it.node.is_none_or(|id| cluster.nodes().find(&id).is_none());
         self.probes.values().filter(is_unknown).any(|probe| match &probe.answer {
             Some(answer) if answer.greeting.stage == (Stage::HasLeft {}) => false,
             Some(answer) if answer.greeting.is_member() => answer.belongs_to(cluster),
-            _ => boot_ms - probe.named_ms < patience_ms,
+            _ => now_ms - probe.named_ms < patience_ms,
         })
     }
 
@@ -245,12 +244,12 @@ impl Seeds {
 
     /// Greets the links that are owed a greeting, and the probes that are due. A changed greeting
     /// goes to all probes at once.
-    pub(super) fn greet(&mut self, greeting: Greeting, cluster: &mut Cluster, boot_ms: u64) {
+    pub(super) fn greet(&mut self, greeting: Greeting, cluster: &mut Cluster, now_ms: u64) {
         let is_news = self.sent.as_ref() != Some(&greeting);
         let mut links = std::mem::take(&mut self.owed);
-        for probe in self.probes.values_mut().filter(|it| is_news || boot_ms >= it.due_ms) {
+        for probe in self.probes.values_mut().filter(|it| is_news || now_ms >= it.due_ms) {
             if let Some(link) = probe.link {
-                probe.due_ms = boot_ms + pause_ms(cluster);
+                probe.due_ms = now_ms + pause_ms(cluster);
                 links.push(link);
             }
         }
@@ -261,12 +260,12 @@ impl Seeds {
         self.sent = Some(greeting);
     }
 
-    pub(super) fn on_greeting(&mut self, greeter: Greeter, greeting: Greeting, boot_ms: u64) {
+    pub(super) fn on_greeting(&mut self, greeter: Greeter, greeting: Greeting, now_ms: u64) {
         let Greeter { link, id, address, cluster, .. } = greeter;
         // A copied volume in another deployment may have the ID of a node of this deployment.
         let node = (greeting.stage != Stage::OtherName {}).then_some(id);
         if let Some(probe) = self.probes.values_mut().find(|probe| probe.link == Some(link)) {
-            (probe.node, probe.heard_ms) = (node, boot_ms);
+            (probe.node, probe.heard_ms) = (node, now_ms);
             probe.answer = Some(Answer { node: id, address, cluster, greeting });
         } else if !self.owed.contains(&link) {
             self.owed.push(link);
@@ -305,7 +304,7 @@ impl Seeds {
     pub(super) fn meet_answering_nodes(&self, cluster: &mut Cluster, env: Env) {
         for probe in self.probes.values() {
             let Some(answer) = &probe.answer else { continue };
-            if probe.heard_ms + HURRY_MS <= env.boot_ms || probe.is_in_touch(cluster) {
+            if probe.heard_ms + HURRY_MS <= env.now_ms || probe.is_in_touch(cluster) {
                 continue;
             }
             let is_of_other_cluster = answer.greeting.stage == (Stage::OtherName {})

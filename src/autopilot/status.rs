@@ -27,7 +27,8 @@ const LASTING_MS: u64 = 1000;
 /// One line of the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Milliseconds since the Unix epoch.
+    /// When this node has learned of the event, on its clock for timers.
+    #[serde(skip)]
     pub at_ms: u64,
     #[serde(deserialize_with = "format::line")]
     pub text: String,
@@ -117,7 +118,7 @@ impl Status {
 pub(super) struct Timeline {
     /// The last status that this node has found itself, or has got from the planner.
     status: Status,
-    /// When `status` was last confirmed, on the clock for leases.
+    /// When `status` was last confirmed.
     confirmed_ms: Option<u64>,
     /// The number of working nodes that the planner has seen for `status`.
     working_nodes: usize,
@@ -164,12 +165,14 @@ impl Timeline {
         let events: Vec<Event> = texts.into_iter().map(event).collect();
         if !events.is_empty() {
             outbox.post_to_others(&Message::Events { events: events.clone() }, cluster);
-            self.on_events(events);
+            self.on_events(events, now_ms);
         }
     }
 
-    pub(super) fn on_events(&mut self, events: Vec<Event>) {
-        events.into_iter().take(REPEATS_MAX).for_each(|event| self.add(event));
+    pub(super) fn on_events(&mut self, events: Vec<Event>, now_ms: u64) {
+        for event in events.into_iter().take(REPEATS_MAX) {
+            self.add(Event { at_ms: now_ms, ..event });
+        }
     }
 
     fn add(&mut self, event: Event) {
@@ -192,10 +195,10 @@ impl Timeline {
         cluster: &Cluster,
         switches: Switches,
         settings: Settings,
-        boot_ms: u64,
+        now_ms: u64,
     ) -> Status {
         let stale_ms = STALE_MS * (1 + cluster.nodes().len() as u64 / 100);
-        let is_current = self.confirmed_ms.is_some_and(|at_ms| boot_ms - at_ms < stale_ms);
+        let is_current = self.confirmed_ms.is_some_and(|at_ms| now_ms - at_ms < stale_ms);
         let has_request = cluster.peers.is_leaving_cluster() || switches.wants_balance();
         let has_changed = || self.working_nodes != working_nodes(cluster);
         let known = self.status.clone();
@@ -243,14 +246,14 @@ impl Timeline {
         env: Env,
     ) {
         let is_planning = status.activity != Activity::Forming;
-        (self.working_nodes, self.confirmed_ms) = (working_nodes(cluster), Some(env.boot_ms));
+        (self.working_nodes, self.confirmed_ms) = (working_nodes(cluster), Some(env.now_ms));
         if status != self.status {
             let waits = matches!(status.activity, Activity::Forming | Activity::Waiting);
-            (self.status, self.unlogged_ms) = (status, waits.then_some(env.boot_ms));
+            (self.status, self.unlogged_ms) = (status, waits.then_some(env.now_ms));
             self.has_news |= is_planning;
         }
         let lasting_ms = if is_planning { STALE_MS } else { LASTING_MS };
-        if self.unlogged_ms.take_if(|since_ms| env.boot_ms - *since_ms >= lasting_ms).is_some() {
+        if self.unlogged_ms.take_if(|since_ms| env.now_ms - *since_ms >= lasting_ms).is_some() {
             let text = format!("Waiting, because {}.", self.status.reason);
             if is_planning {
                 self.announce(vec![text], outbox, cluster, env.now_ms)
@@ -300,9 +303,9 @@ impl Timeline {
         News { status: self.status.clone(), working_nodes: self.working_nodes }
     }
 
-    pub(super) fn on_news(&mut self, News { status, working_nodes }: News, boot_ms: u64) {
+    pub(super) fn on_news(&mut self, News { status, working_nodes }: News, now_ms: u64) {
         (self.status, self.working_nodes) = (status, working_nodes);
-        (self.confirmed_ms, self.has_news, self.unlogged_ms) = (Some(boot_ms), false, None);
+        (self.confirmed_ms, self.has_news, self.unlogged_ms) = (Some(now_ms), false, None);
         // If this node becomes the planner, it must not repeat the warnings.
         self.recent = self.status.warnings.iter().cloned().collect();
     }

@@ -62,7 +62,6 @@ struct Grant {
     age_ticks: u64,
 }
 
-/// All times are on the clock for leases.
 #[derive(Debug, Default)]
 pub(super) struct Surveys {
     phase: Phase,
@@ -76,23 +75,23 @@ pub(super) struct Surveys {
 impl Surveys {
     // ---- why a survey is wanted
 
-    pub(super) fn wake(&mut self, boot_ms: u64) {
-        if !self.is_awake(boot_ms) {
+    pub(super) fn wake(&mut self, now_ms: u64) {
+        if !self.is_awake(now_ms) {
             self.due_ms = 0;
         }
-        self.woken_ms = Some(boot_ms);
+        self.woken_ms = Some(now_ms);
     }
 
-    pub(super) fn is_awake(&self, boot_ms: u64) -> bool {
-        self.woken_ms.is_some_and(|at_ms| boot_ms - at_ms < AWAKE_MS)
+    pub(super) fn is_awake(&self, now_ms: u64) -> bool {
+        self.woken_ms.is_some_and(|at_ms| now_ms - at_ms < AWAKE_MS)
     }
 
-    pub(super) fn request_view(&mut self, needs_usage: bool, boot_ms: u64) -> Option<Picture> {
+    pub(super) fn request_view(&mut self, needs_usage: bool, now_ms: u64) -> Option<Picture> {
         if let Some(grant) = self.grant.as_ref().filter(|it| it.has_usage || !needs_usage) {
             return Some(grant.picture.clone());
         }
         let needs_usage = needs_usage || self.usage_wished_ms().is_some();
-        (self.wish, self.due_ms) = (Some(Wish { since_ms: boot_ms, needs_usage }), 0);
+        (self.wish, self.due_ms) = (Some(Wish { since_ms: now_ms, needs_usage }), 0);
         None
     }
 
@@ -107,23 +106,23 @@ impl Surveys {
     }
 
     /// Ends old grants and old wishes.
-    pub(super) fn cron(&mut self, boot_ms: u64) {
+    pub(super) fn cron(&mut self, now_ms: u64) {
         if let Some(grant) = &mut self.grant {
             grant.age_ticks += 1;
         }
         self.grant.take_if(|grant| grant.age_ticks > 1);
-        self.wish.take_if(|wish| boot_ms - wish.since_ms > VIEW_PATIENCE_MS);
+        self.wish.take_if(|wish| now_ms - wish.since_ms > VIEW_PATIENCE_MS);
     }
 
     // ---- the steps of a survey, in order
 
-    pub(super) fn is_due(&self, boot_ms: u64) -> bool {
-        matches!(self.phase, Phase::Resting) && boot_ms >= self.due_ms
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+        matches!(self.phase, Phase::Resting) && now_ms >= self.due_ms
     }
 
     /// Returns the nodes that must get the question.
-    pub(super) fn begin(&mut self, nonce: u64, cluster: &Cluster, boot_ms: u64) -> Vec<NodeId> {
-        assert!(self.is_due(boot_ms));
+    pub(super) fn begin(&mut self, nonce: u64, cluster: &Cluster, now_ms: u64) -> Vec<NodeId> {
+        assert!(self.is_due(now_ms));
         let asked = || {
             let nodes = cluster.nodes().iter();
             nodes.filter(|&(it, _)| it == cluster.myself() || cluster.peers.takes_messages(it))
@@ -131,7 +130,7 @@ impl Surveys {
         let working = asked().filter(|(_, node)| !node.is(NodeFlags::FAILING));
         let awaited = working.map(|(_, node)| node.id).collect();
         self.phase =
-            Phase::Asking(Survey { nonce, began_ms: boot_ms, awaited, reports: Reports::new() });
+            Phase::Asking(Survey { nonce, began_ms: now_ms, awaited, reports: Reports::new() });
         asked().map(|(_, node)| node.id).collect()
     }
 
@@ -148,11 +147,11 @@ impl Surveys {
     /// nonce and the reports.
     pub(super) fn end_if_over(
         &mut self,
-        boot_ms: u64,
+        now_ms: u64,
         picture: impl FnOnce(u64, &Reports) -> Picture,
     ) {
         let Phase::Asking(survey) = &mut self.phase else { return };
-        if !survey.awaited.is_empty() && boot_ms - survey.began_ms < PATIENCE_MS {
+        if !survey.awaited.is_empty() && now_ms - survey.began_ms < PATIENCE_MS {
             return;
         }
         let reports = std::mem::take(&mut survey.reports);
@@ -186,8 +185,8 @@ impl Surveys {
     }
 
     /// Sets the time of the next survey.
-    pub(super) fn schedule(&mut self, has_work: bool, nodes: usize, boot_ms: u64) {
+    pub(super) fn schedule(&mut self, has_work: bool, nodes: usize, now_ms: u64) {
         let pause_ms = if has_work || self.is_wished() { BUSY_PAUSE_MS } else { IDLE_PAUSE_MS };
-        self.due_ms = boot_ms + pause_ms * (1 + nodes as u64 / 100);
+        self.due_ms = now_ms + pause_ms * (1 + nodes as u64 / 100);
     }
 }

@@ -26,8 +26,8 @@ impl Switch {
     }
 
     /// The new number is at least the time. So it wins even if this node has missed a change.
-    fn turned(self, is_on: bool, now_ms: u64) -> Switch {
-        let number = self.number.saturating_add(1).max(now_ms);
+    fn turned(self, is_on: bool, unix_ms: u64) -> Switch {
+        let number = self.number.saturating_add(1).max(unix_ms);
         Switch { number: number.saturating_add((number % 2) ^ u64::from(is_on)) }
     }
 }
@@ -41,12 +41,12 @@ impl Switches {
         self.balance.is_on()
     }
 
-    pub(super) fn with_pause(self, is_on: bool, now_ms: u64) -> Switches {
-        Switches { pause: self.pause.turned(is_on, now_ms), ..self }
+    pub(super) fn with_pause(self, is_on: bool, unix_ms: u64) -> Switches {
+        Switches { pause: self.pause.turned(is_on, unix_ms), ..self }
     }
 
-    pub(super) fn with_balance(self, is_on: bool, now_ms: u64) -> Switches {
-        Switches { balance: self.balance.turned(is_on, now_ms), ..self }
+    pub(super) fn with_balance(self, is_on: bool, unix_ms: u64) -> Switches {
+        Switches { balance: self.balance.turned(is_on, unix_ms), ..self }
     }
 
     /// The newer state of each switch.

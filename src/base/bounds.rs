@@ -35,9 +35,9 @@ impl Bounds {
     /// No limit, for the counters that this node has saved. The clock may have gone back since.
     pub const OWN: Bounds = Bounds { counter_max: u64::MAX, greatest_epoch: 0 };
 
-    /// The bounds for what a peer sends at the time `now_ms`.
-    pub fn at(now_ms: u64) -> Bounds {
-        Bounds { counter_max: COUNTER_MAX_IN_1970.saturating_add(now_ms), greatest_epoch: 0 }
+    /// The bounds for what a peer sends at the time `unix_ms`.
+    pub fn at(unix_ms: u64) -> Bounds {
+        Bounds { counter_max: COUNTER_MAX_IN_1970.saturating_add(unix_ms), greatest_epoch: 0 }
     }
 
     /// Checks a number that only grows, such as a version or an offset.

@@ -117,7 +117,7 @@ pub enum DebugMode {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deadline {
     Never,
-    /// The wait ends after this millisecond since the epoch.
+    /// The wait ends after this millisecond.
     At(u64),
 }
 
@@ -128,7 +128,7 @@ pub struct KeptCommand {
     /// The arguments, including the command name.
     pub args: OwnedArgs,
     pub deadline: Deadline,
-    /// The command runs again after this millisecond since the epoch, even if no key is ready.
+    /// The command runs again after this millisecond, even if no key is ready.
     pub retry_ms: Option<u64>,
     /// Total duration of all runs of the command so far, in nanoseconds.
     pub nanos: u64,
@@ -258,9 +258,9 @@ pub struct Client {
     pub name: Option<Box<[u8]>>,
     pub lib_name: Option<Box<[u8]>>,
     pub lib_ver: Option<Box<[u8]>>,
-    /// When the client connected, in ms since the epoch.
+    /// When the client connected.
     pub created_ms: u64,
-    /// The last time that the client sent or received data, in ms since the epoch.
+    /// The last time that the client sent or received data.
     pub active_ms: u64,
     pub last_command: Option<CommandId>,
     pub blocked: Option<Blocked>,
@@ -274,7 +274,7 @@ pub struct Client {
     pub tracking: Option<Box<ClientTracking>>,
     pub query: QueryFigures,
     pub traffic: Traffic,
-    /// The time when the output went over the soft limit, in seconds since the epoch.
+    /// The time when the output went over the soft limit.
     pub(super) soft_limit_since_s: Option<u64>,
     /// The client's share of the sum for `maxmemory-clients`.
     pub(super) counted_bytes: usize,
@@ -289,7 +289,7 @@ pub struct Client {
     pub(super) subscription_bytes: usize,
     /// The largest use of the reply buffer since `output_peak_ms`, in bytes.
     pub(super) output_peak: usize,
-    /// When `output_peak` was last reset, in ms since the epoch.
+    /// When `output_peak` was last reset.
     pub(super) output_peak_ms: u64,
 }
 

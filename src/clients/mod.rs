@@ -119,7 +119,7 @@ pub struct Clients {
     write_lists: [Vec<usize>; 2],
     closed: Vec<(ClientId, CloseReason)>,
     monitors: Vec<ClientId>,
-    /// The deadlines of waiting commands, in ms since the epoch.
+    /// The deadlines of waiting commands.
     deadlines: BTreeSet<(u64, ClientId)>,
     pubsub: Pubsub,
     /// The subscriptions on `sentinel-port`. No message passes between the two.

@@ -26,7 +26,7 @@ pub enum PauseBy {
 pub struct Pause {
     /// The strictest mode of all pauses. Every request reads it.
     mode: Option<PauseMode>,
-    /// The mode and the end of each pause, in ms since the epoch, by [`PauseBy`].
+    /// The mode and the end of each pause, by [`PauseBy`].
     pauses: [Option<(PauseMode, u64)>; 4],
 }
 
@@ -77,7 +77,7 @@ impl Pause {
         self.pauses[..PauseBy::Migration as usize].iter().any(Option::is_some)
     }
 
-    /// Returns when the last pause ends, in ms since the epoch.
+    /// Returns when the last pause ends.
     pub fn until_ms(&self) -> Option<u64> {
         self.pauses.iter().flatten().map(|&(_, until_ms)| until_ms).max()
     }

@@ -115,7 +115,7 @@ pub enum Action {
     RequestAcks,
     /// The answers of `is_governed` or `leads` have changed.
     UpdateGates,
-    /// Pause client writes until this time, in ms since the Unix epoch, because a replica is about
+    /// Pause client writes until this time, because a replica is about
     /// to take over. `None` ends the pause.
     PauseWrites(Option<u64>),
     /// Begin an atomic migration of slots to a node that has asked for them.

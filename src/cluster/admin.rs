@@ -474,7 +474,7 @@ impl Cluster {
                 self.begin_own_term();
                 return Ok(());
             }
-            if kind != FailoverKind::Force || self.role.has_lease(env.boot_ms) {
+            if kind != FailoverKind::Force || self.role.has_lease(env.now_ms) {
                 return Err(AdminError::FailoverOnPrimary);
             }
             self.with_role(|role, cx| role.stand_without_promises(env, cx));

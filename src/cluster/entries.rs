@@ -181,10 +181,10 @@ impl Entry {
     pub(super) fn parse(
         text: &[u8],
         origin: EntrySource,
-        now_ms: u64,
+        unix_ms: u64,
     ) -> Result<(ShardId, Entry), format::Error> {
         let text = text.strip_prefix(PREFIX).unwrap_or_default();
-        let bounds = if origin == EntrySource::Files { Bounds::OWN } else { Bounds::at(now_ms) };
+        let bounds = if origin == EntrySource::Files { Bounds::OWN } else { Bounds::at(unix_ms) };
         format::decode_within(text, bounds).map(|(Logged { shard, entry }, _)| (shard, entry))
     }
 }

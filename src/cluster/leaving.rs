@@ -117,7 +117,7 @@ impl Barrier {
             self.0 = env.copied.log_end;
             cx.out.actions.extend(has_members.then_some(Action::RequestAcks));
         }
-        !has_members || self.is_passed(cx.role) && cx.role.has_lease(env.boot_ms)
+        !has_members || self.is_passed(cx.role) && cx.role.has_lease(env.now_ms)
     }
 }
 
@@ -271,7 +271,7 @@ impl Leaving {
     }
 
     pub(crate) fn cron(&mut self, env: Env, cx: &mut Context) {
-        let has_lease = cx.role.has_lease(env.boot_ms);
+        let has_lease = cx.role.has_lease(env.now_ms);
         for slot in Vec::from_iter(self.batches.keys().copied()) {
             let is_committed = has_lease && self.batches[&slot].barrier.is_passed(cx.role);
             let batch = self.batches.get_mut(&slot).expect("each round removes only its own slot");

@@ -135,13 +135,11 @@ pub struct Copied {
     pub former_shard: Option<ShardId>,
 }
 
-/// The clocks and the data of this node at the moment of an event.
+/// The time and the data of this node at the moment of an event.
 #[derive(Clone, Copy)]
 pub struct Env<'a> {
-    /// The wall clock, milliseconds since the Unix epoch.
+    /// A fresh reading of `io::clock::now_ms`. Leases depend on it.
     pub now_ms: u64,
-    /// The clock for leases (`io::clock::boot_ms`).
-    pub boot_ms: u64,
     pub keys: &'a dyn SlotKeys,
     /// This node's copy of the data.
     pub copied: Copied,

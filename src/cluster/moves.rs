@@ -97,7 +97,7 @@ impl Cluster {
             return false;
         }
         let slots = self.slot_states.slots_of_import(id);
-        match give.map(|text| format::decode_within(text, Bounds::at(env.now_ms))) {
+        match give.map(|text| format::decode_within(text, Bounds::at(self.unix_ms(env.now_ms)))) {
             None => {
                 self.bump_epoch();
                 self.execute(Command::TakeFromForeign, &slots, env).expect("the import is open");
@@ -244,7 +244,7 @@ impl Cluster {
 
     /// Applies the argument of a PING for which `entries::is_entry` is true.
     pub fn apply_entry(&mut self, text: &[u8], origin: EntrySource, now_ms: u64) {
-        let (shard, entry) = match Entry::parse(text, origin, now_ms) {
+        let (shard, entry) = match Entry::parse(text, origin, self.unix_ms(now_ms)) {
             Ok(parsed) => parsed,
             Err(error) => return log::warn!("Ignoring an entry of the shard's log: {error}"),
         };

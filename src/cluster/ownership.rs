@@ -40,7 +40,7 @@ pub(super) struct Ownership {
     sent_maps: usize,
     /// The shard that has got the last slots of this shard. This node joins it.
     pub heir: Option<ShardId>,
-    /// When a slot was last given from or to this shard, on the clock for leases.
+    /// When a slot was last given from or to this shard.
     given_ms: u64,
     /// Whether `given_ms` is out of date.
     has_new_give: bool,
@@ -51,7 +51,7 @@ impl Cluster {
 
     /// Whether a request for `slot` should wait, because the take will follow in a moment. Without
     /// a slot, whether that holds for any slot of this primary.
-    pub fn is_changing_owner(&self, slot: Option<Slot>, boot_ms: u64) -> bool {
+    pub fn is_changing_owner(&self, slot: Option<Slot>, now_ms: u64) -> bool {
         let Ownership { given_ms, has_new_give, .. } = self.ownership;
         let is_changing = match slot {
             Some(slot) => self.slot_states.state(slot).keys == KeyState::Given,
@@ -59,12 +59,12 @@ impl Cluster {
         };
         // The owner waits longer than the source, because its search may wait for a silent shard.
         let wait_ms = if slot.is_some() { WAIT_MS } else { 3 * WAIT_MS };
-        self.me().is_primary() && is_changing && (has_new_give || boot_ms - given_ms < wait_ms)
+        self.me().is_primary() && is_changing && (has_new_give || now_ms - given_ms < wait_ms)
     }
 
     /// Whether this node may change the slots and the keys of its shard now.
     pub fn may_move_slots(&self, env: Env) -> bool {
-        self.may_write_versions() && self.role.has_lease(env.boot_ms) && !self.store.has_failed()
+        self.may_write_versions() && self.role.has_lease(env.now_ms) && !self.store.has_failed()
     }
 
     /// A primary that is paused for a failover must not add to its log.
@@ -85,9 +85,9 @@ impl Cluster {
         self.update_slots();
         let config_epoch = self.me().config_epoch.0;
         let max_epoch = self.leaders.max_epoch(self.nodes()).0;
-        let peers = self.slot_states.peer_shards(env.boot_ms, &self.leaders, self.nodes());
+        let peers = self.slot_states.peer_shards(env.now_ms, &self.leaders, self.nodes());
         let is_group = self.settings.is_group();
-        let has_lease = self.role.has_lease(env.boot_ms) && self.may_write_versions();
+        let has_lease = self.role.has_lease(env.now_ms) && self.may_write_versions();
         let is_cluster_up = self.routing.size() > 0 && self.electorate().reaches_majority();
         let leaving = &self.leaving;
         let is_occupied =
@@ -264,8 +264,8 @@ impl Cluster {
         self.mark(Todo::SHARD | Todo::FAILOVER | Todo::SLOTS);
     }
 
-    pub fn note_log_progress(&mut self, progress: LogProgress, boot_ms: u64) {
-        self.slot_states.note_progress(progress, boot_ms);
+    pub fn note_log_progress(&mut self, progress: LogProgress, now_ms: u64) {
+        self.slot_states.note_progress(progress, now_ms);
         if self.slot_states.has_changes() {
             self.mark(Todo::SLOTS);
         }
@@ -293,13 +293,13 @@ impl Cluster {
             }
             let questions = self.with_slot_map(env, |states, cx| {
                 states.note_trimmed(cx);
-                states.advance(env.boot_ms, cx)
+                states.advance(env.now_ms, cx)
             });
             self.send_questions(questions, env);
         }
         self.join_heir(env);
         if std::mem::take(&mut self.ownership.has_new_give) {
-            self.ownership.given_ms = env.boot_ms;
+            self.ownership.given_ms = env.now_ms;
         }
         // The log follows a new role only after this turn.
         let awaits_own_log = self.role.has_own_log() && env.copied.is_copy;
@@ -467,14 +467,14 @@ impl Cluster {
         for (to, questions) in questions {
             let Some(primary) = self.leaders.primary(to) else { continue };
             if !self.nodes()[primary].is_heard() {
-                self.slot_states.note_unheard(to, env.boot_ms);
+                self.slot_states.note_unheard(to, env.now_ms);
             }
             let copies = to_set(&questions.body.select(|it| matches!(it, Question::Release(_))));
             let has_keys = copies.iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
             let asked =
                 SlotQuestions { shard: self.me().shard, questions, has_keys, relay_to: None };
             // The link between the two primaries may be cut. Each repetition tries another way.
-            if self.slot_states.unanswered_ms(to, env.boot_ms) >= RELAY_MS
+            if self.slot_states.unanswered_ms(to, env.now_ms) >= RELAY_MS
                 && let Some(third) = self.peers.nodes.random(&mut self.rng)
             {
                 let relayed = SlotQuestions { relay_to: Some(to), ..asked.clone() };
@@ -529,7 +529,7 @@ impl Cluster {
         self.mark(Todo::SLOTS);
     }
 
-    pub(super) fn on_answers(&mut self, mut answered: SlotAnswers, boot_ms: u64) {
+    pub(super) fn on_answers(&mut self, mut answered: SlotAnswers, now_ms: u64) {
         if let Some(to) = answered.relay_to.take()
             && (to != self.me().shard || self.me().is_replica())
         {
@@ -537,7 +537,7 @@ impl Cluster {
         }
         let SlotAnswers { shard, answers, ended, records, is_loading, .. } = answered;
         self.with_leaders(|leaders, cx| leaders.on_records(records, cx));
-        self.slot_states.on_answers(shard, &answers, is_loading, boot_ms);
+        self.slot_states.on_answers(shard, &answers, is_loading, now_ms);
         self.update_slots();
         self.slot_states.learn_ends(&ended, &self.leaders);
         self.mark(Todo::SLOTS);

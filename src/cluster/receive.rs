@@ -38,7 +38,8 @@ impl Cluster {
         };
         self.peers.stats.received[body.kind() as usize] += 1;
         self.peers.stats.received_bytes[body.kind() as usize] += packet.len() as u64;
-        let Some(bounds) = bounds_of(&header, &body, self.settings.is_group(), env.now_ms) else {
+        let unix_ms = self.unix_ms(env.now_ms);
+        let Some(bounds) = bounds_of(&header, &body, self.settings.is_group(), unix_ms) else {
             return self.peers.refuse(link, Malformed::Value);
         };
         self.update_offset(env);
@@ -217,7 +218,7 @@ impl Arrival<'_> {
         if let Some(next) = Role::next_primary(cluster.nodes()) {
             cluster.become_replica_of(next);
         }
-        if cluster.role.has_lease(env.boot_ms)
+        if cluster.role.has_lease(env.now_ms)
             && cluster.nodes()[sender].is_primary()
             && header.config_epoch == cluster.me().config_epoch
         {
@@ -313,7 +314,8 @@ impl Arrival<'_> {
         let Arrival { header: &Header { sender, .. }, env, .. } = self;
         let (text, may_command) = cluster.peers.signing.check(sender, text);
         let is_possible = |map: &_| cluster.slot_states.is_possible_map(map);
-        let (message, bounds) = match format::decode_within(text, Bounds::at(env.now_ms)) {
+        let bounds = Bounds::at(cluster.unix_ms(env.now_ms));
+        let (message, bounds) = match format::decode_within(text, bounds) {
             Ok((message, bounds)) if Message::map(&message).is_none_or(is_possible) => {
                 (message, bounds)
             }
@@ -342,8 +344,7 @@ impl Arrival<'_> {
                 cluster.with_role(|role, cx| role.answer_as_stranger(from, &status, cx));
             }
             Message::Status { status, wants_reply, awaited, .. } => {
-                cluster
-                    .with_role(|role, cx| role.on_status(from, status, awaited, env.boot_ms, cx));
+                cluster.with_role(|role, cx| role.on_status(from, status, awaited, env.now_ms, cx));
                 cluster.adopt_term();
                 if wants_reply {
                     cluster.role.request_reply(header.sender);
@@ -373,7 +374,7 @@ impl Arrival<'_> {
                 cluster.on_map(from, &map, &ended, wants_reply)
             }
             Message::Questions(questions) => cluster.on_questions(from, questions, env),
-            Message::Answers(answers) => cluster.on_answers(answers, env.boot_ms),
+            Message::Answers(answers) => cluster.on_answers(answers, env.now_ms),
             Message::ClaimLost { slots } => {
                 cluster.claim_lost_slots(&Vec::from_iter(slots.iter()), env)
             }

@@ -16,6 +16,11 @@ impl Cluster {
         self.routing.wake(now_ms, &self.peers.nodes, &self.settings);
     }
 
+    /// Converts a time of a timer to the time of day.
+    pub fn unix_ms(&self, timer_ms: u64) -> u64 {
+        self.peers.nodes.skew.to_unix_ms(timer_ms)
+    }
+
     /// Runs the periodic work. Call this every 100 milliseconds (Redis: clusterCron).
     pub fn cron(&mut self, env: Env) {
         self.update_offset(env);
@@ -28,7 +33,7 @@ impl Cluster {
         self.with_leaving(|leaving, cx| leaving.cron(env, cx));
         self.ask_for_libraries(env);
         self.leaders.share_records(&mut self.rng, &mut self.peers);
-        self.with_role(|role, cx| role.on_tick(env.boot_ms, cx));
+        self.with_role(|role, cx| role.on_tick(env.now_ms, cx));
         if has_new_suspect || self.routing.state() == State::Fail {
             self.update_state(env.now_ms);
         }

@@ -173,7 +173,7 @@ pub fn acl_log(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
         Some(count) => parse_i64(count)?,
     };
-    let (now_ms, entries) = (ctx.now_ms(), ctx.core.acl.log.iter());
+    let (now_ms, entries) = (ctx.unix_ms(), ctx.core.acl.log.iter());
     let count = usize::try_from(count).unwrap_or(0).min(entries.len());
     let reply = &mut ctx.client.reply;
     reply.array(count);

@@ -113,7 +113,7 @@ fn assert(_: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn panic(ctx: &mut Context<'_>) -> Result<(), Error> {
-    panic!("DEBUG PANIC called at Unix time {}", ctx.core.now.seconds());
+    panic!("DEBUG PANIC called at Unix time {}", ctx.core.now.unix_s());
 }
 
 /// Asks for more memory than any machine has. This ends the process.

@@ -273,7 +273,7 @@ fn parse_expiry(ctx: &Context<'_>, absolute: bool) -> Result<Option<i64>, Error>
     if ttl < 0 {
         return Err(Error::err("Invalid TTL value, must be >= 0"));
     }
-    let origin = if absolute { 0 } else { ctx.now_ms() as i64 };
+    let origin = if absolute { 0 } else { ctx.unix_ms() as i64 };
     Ok((ttl > 0).then(|| origin.saturating_add(ttl)))
 }
 

@@ -11,7 +11,7 @@ use crate::resp::Error;
 /// Always false while a file is loaded, on a replica and for a slot migration, because the
 /// deletions come from the file, the primary or the source.
 pub(super) fn is_past(ctx: &Context<'_>, at_ms: i64) -> bool {
-    at_ms <= ctx.now_ms() as i64
+    at_ms <= ctx.unix_ms() as i64
         && !ctx.client.replays()
         && !ctx.core.is_loading()
         && !ctx.core.is_replica()
@@ -142,7 +142,7 @@ fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
 fn parse_time(ctx: &Context<'_>, clock: Clock) -> Result<i64, Error> {
     let number = parse_i64(ctx.args.at(2))?;
     let scale = if clock.is_in_seconds() { 1000 } else { 1 };
-    let origin = if clock.is_relative() { ctx.now_ms() as i64 } else { 0 };
+    let origin = if clock.is_relative() { ctx.unix_ms() as i64 } else { 0 };
     number
         .checked_mul(scale)
         .and_then(|ms| ms.checked_add(origin))
@@ -190,7 +190,7 @@ fn to_seconds(ms: i64) -> i64 {
 /// Replies with the result of `show` for the expiry and the current time. Replies -1 if the key has
 /// no expiry, and -2 if there is no key.
 fn reply_time(ctx: &mut Context<'_>, show: impl Fn(i64, i64) -> i64) -> Result<(), Error> {
-    let (key, now_ms) = (ctx.key(1), ctx.now_ms() as i64);
+    let (key, now_ms) = (ctx.key(1), ctx.unix_ms() as i64);
     let found = ctx.core.keyspace.lookup_read_with(ctx.client.db, &key, Lookup::NOTOUCH);
     let reply = match found.map(|record| record.expire_at()) {
         None => -2,

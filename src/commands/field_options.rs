@@ -38,7 +38,7 @@ pub(super) fn parse_time(ctx: &Context<'_>, text: &[u8], clock: Clock) -> Result
         return Err(Error::err("invalid expire time, must be >= 0"));
     }
     let scale = if clock.is_in_seconds() { 1000 } else { 1 };
-    let origin = if clock.is_relative() { ctx.now_ms() as i64 } else { 0 };
+    let origin = if clock.is_relative() { ctx.unix_ms() as i64 } else { 0 };
     // The times of Valkey may lie beyond the year 4000, where our range ends.
     let latest_ms = if ctx.client.replays() { EXPIRIES_MS.end - 1 } else { i64::MAX };
     number

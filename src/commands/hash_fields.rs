@@ -222,7 +222,7 @@ fn to_seconds(ms: i64) -> i64 {
 /// current time.
 fn reply_times(ctx: &mut Context<'_>, show: fn(i64, i64) -> i64) -> Result<(), Error> {
     let fields = parse_fields(ctx).map_err(|error| type_first(ctx, error))?;
-    let (key, now_ms) = (ctx.key(1), ctx.now_ms() as i64);
+    let (key, now_ms) = (ctx.key(1), ctx.unix_ms() as i64);
     let hash = read_hash(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     ctx.client.reply.array(fields.len());
     for field in fields {

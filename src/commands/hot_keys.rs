@@ -10,7 +10,7 @@ use crate::core::Core;
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, Cursor};
 use crate::keyspace::Slot;
-use crate::observe::hot_keys::{HotKeys, Moment, Options, Ranking};
+use crate::observe::hot_keys::{HotKeys, Options, Ranking};
 use crate::resp::{Error, Reply};
 
 /// The default and the greatest value of COUNT.
@@ -146,7 +146,7 @@ pub fn hotkeys_get(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.null();
         return Ok(());
     };
-    let (options, totals) = (&hot_keys.options, totals(hot_keys, core.moment()));
+    let (options, totals) = (&hot_keys.options, totals(hot_keys, core));
     reply.array(1);
     reply.map(3 + totals.len() + usize::from(options.by_cpu) + usize::from(options.by_net));
     number(reply, "tracking-active", hot_keys.is_running().into());
@@ -162,9 +162,9 @@ pub fn hotkeys_get(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn totals(hot_keys: &HotKeys, now: Moment) -> Vec<(&'static str, u64)> {
+fn totals(hot_keys: &HotKeys, core: &Core) -> Vec<(&'static str, u64)> {
     let HotKeys { options, started, all, selected, sampled, .. } = hot_keys;
-    let end = hot_keys.stopped.unwrap_or(now);
+    let end = hot_keys.stopped.unwrap_or(core.moment());
     let has_slots = options.slots.is_some();
     let has_samples = has_slots && options.sample_ratio > 1;
     let (user_us, system_us) = (
@@ -178,8 +178,8 @@ fn totals(hot_keys: &HotKeys, now: Moment) -> Vec<(&'static str, u64)> {
         (has_samples, "net-bytes-sampled-commands-selected-slots", sampled.bytes),
         (has_slots, "net-bytes-all-commands-selected-slots", selected.bytes),
         (true, "net-bytes-all-commands-all-slots", all.bytes),
-        (true, "collection-start-time-unix-ms", started.unix_ms),
-        (true, "collection-duration-ms", end.unix_ms.saturating_sub(started.unix_ms)),
+        (true, "collection-start-time-unix-ms", core.now.skew().to_unix_ms(started.at_ms)),
+        (true, "collection-duration-ms", end.at_ms.saturating_sub(started.at_ms)),
         (options.by_cpu, "total-cpu-time-user-ms", user_us / 1000),
         (options.by_cpu, "total-cpu-time-sys-ms", system_us / 1000),
         (options.by_net, "total-net-bytes", sampled.bytes),

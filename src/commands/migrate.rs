@@ -237,7 +237,7 @@ fn send(
         command: if config.cluster_enabled { b"RESTORE-ASKING" } else { b"RESTORE" },
         replace: options.replace,
         fence,
-        now_ms: now.ms() as i64,
+        now_ms: now.unix_ms() as i64,
         write: WriteOptions { compress: config.rdbcompression },
     };
     let record = |number: usize| keyspace.peek(db, &keys[number]);

@@ -82,7 +82,7 @@ pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn lastsave(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.client.reply.int(ctx.core.snapshots.figures().last_save_s as i64);
+    ctx.client.reply.int(ctx.core.snapshots.figures().last_save.unix_s() as i64);
     Ok(())
 }
 

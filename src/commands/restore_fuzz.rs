@@ -90,7 +90,7 @@ impl Bench {
         let config = config.set("enable-debug-command", "yes").expect("the directive exists");
         let config = config.set("skip-unsupported-keys", "yes").expect("the directive exists");
         let table = super::table(&config).expect("the default names are valid");
-        let core = Core::new(config, table.full_names(), Now { unix_us: 1_700_000_000_000_000 });
+        let core = Core::new(config, table.full_names(), Now::at(1_700_000_000_000_000));
         let mut client = Client::new(ClientId(1), 0, 0);
         client.flags |= ClientFlags::AUTHENTICATED;
         let mut bench = Bench { core, client, table };

@@ -94,7 +94,7 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let sections = Sections::parse(ctx.args.iter_from(1));
     if sections.contains(Sections::MEMORY) {
-        ctx.core.memory.update_peak(ctx.core.now.seconds());
+        ctx.core.memory.update_peak(ctx.core.now.unix_s());
     }
     let text = ctx.core.info(sections, Some(ctx.client));
     ctx.client.reply.verbatim("txt", text.as_bytes());

@@ -297,7 +297,7 @@ fn compare(
 }
 
 pub(super) fn resolve(ctx: &Context<'_>, deadline: Deadline<'_>) -> Result<i64, Error> {
-    deadline.resolve(ctx.now_ms() as i64, ctx.command.full_name)
+    deadline.resolve(ctx.unix_ms() as i64, ctx.command.full_name)
 }
 
 /// GETSET key value
@@ -384,7 +384,7 @@ pub(super) fn digest(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]
 pub(super) fn getex(ctx: &mut Context<'_>) -> Result<(), Error> {
     let expiry = parse_getex(ctx.cursor(2))?;
-    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.now_ms() as i64);
+    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.unix_ms() as i64);
     let Some(record) = ctx.core.keyspace.lookup_read(db, &key) else {
         ctx.client.reply.null();
         return Ok(());

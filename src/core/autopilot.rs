@@ -36,9 +36,9 @@ const SHARED_DIRECTIVES: [&str; 14] = [
 impl Core {
     /// Like [`Core::cluster_and_env`], with the autopilot.
     pub fn autopilot_and_env(&mut self) -> Option<(&mut Autopilot, &mut Cluster, Env<'_>)> {
-        let (now_ms, copied) = (self.now.ms(), self.copied());
+        let (now_ms, copied) = (clock::now_ms(), self.copied());
         let (autopilot, cluster) = (self.autopilot.as_deref_mut()?, self.cluster.as_deref_mut()?);
-        let env = Env { now_ms, boot_ms: clock::boot_ms(), keys: &self.keyspace, copied };
+        let env = Env { now_ms, keys: &self.keyspace, copied };
         Some((autopilot, cluster, env))
     }
 
@@ -70,14 +70,14 @@ impl Core {
     /// A standalone node has the status "off".
     pub fn autopilot_status(&self) -> Status {
         match (&self.autopilot, &self.cluster) {
-            (Some(autopilot), Some(cluster)) => autopilot.status(cluster, clock::boot_ms()),
+            (Some(autopilot), Some(cluster)) => autopilot.status(cluster, clock::now_ms()),
             _ => Status { activity: Activity::Off, ..Status::default() },
         }
     }
 
     /// Answers the question of a planner.
     pub fn report_to(&mut self, asker: NodeId, question: Question) {
-        let failure = self.migration.slots.recent_failure(clock::boot_ms()).map(str::to_owned);
+        let failure = self.migration.slots.recent_failure(clock::now_ms()).map(str::to_owned);
         let facts = Facts {
             is_linked: self.is_replica() && !self.replication.lacks_primary(),
             is_migrating: !self.migration.slots.is_idle() || failure.is_some(),
@@ -120,7 +120,7 @@ impl Core {
         if !self.keyspace.is_cluster() || !self.cluster.as_ref()?.has_slots() || self.is_loading() {
             return None;
         }
-        let (now_ms, stats) = (clock::boot_ms(), &mut self.stats);
+        let (now_ms, stats) = (clock::now_ms(), &mut self.stats);
         let is_old = |usage: &mut SlotUsage| {
             now_ms - usage.began_ms > age_ms.saturating_add(age_ms / 8).saturating_add(SLACK_MS)
         };
@@ -154,7 +154,7 @@ impl Core {
         self.with_autopilot(|it, cluster, env| it.cron(has_functions, cluster, env));
         let stats = &mut self.stats;
         if let Some(usage) = stats.slot_usage.as_mut().filter(|usage| !usage.is_complete()) {
-            usage.step(&self.keyspace, stats.commands_processed, clock::boot_ms());
+            usage.step(&self.keyspace, stats.commands_processed, clock::now_ms());
             stats.renew_triggers();
         }
     }

@@ -212,6 +212,6 @@ impl Core {
         let user = user.unwrap_or(client.user_name(&self.acl));
         let mut entry = Entry::new(reason, object, context, user);
         entry.client = self.describe_client(client);
-        self.acl.log.add(entry, self.now.ms(), self.config.acllog_max_len);
+        self.acl.log.add(entry, self.now.unix_ms(), self.config.acllog_max_len);
     }
 }

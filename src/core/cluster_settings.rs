@@ -151,9 +151,9 @@ impl Core {
 
     /// The cluster, and the data that its event functions need.
     pub fn cluster_and_env(&mut self) -> Option<(&mut Cluster, Env<'_>)> {
-        let (now_ms, copied) = (self.now.ms(), self.copied());
+        let (now_ms, copied) = (clock::now_ms(), self.copied());
         let cluster = self.cluster.as_deref_mut()?;
-        Some((cluster, Env { now_ms, boot_ms: clock::boot_ms(), keys: &self.keyspace, copied }))
+        Some((cluster, Env { now_ms, keys: &self.keyspace, copied }))
     }
 
     /// Adds the new entries of the cluster to the running unit. Returns whether there were any.

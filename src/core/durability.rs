@@ -99,7 +99,7 @@ impl Core {
         let cluster = self.cluster.as_mut().expect("the node has a slot map");
         let (stored, has_members) = (stored.unwrap_or(kept), cluster.role.has_members());
         let progress = LogProgress { end, replicated, stored, has_members };
-        cluster.note_log_progress(progress, clock::boot_ms());
+        cluster.note_log_progress(progress, clock::now_ms());
     }
 
     /// Moves the commit point.

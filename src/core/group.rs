@@ -43,7 +43,7 @@ impl Core {
     }
 
     pub fn group_view(&self) -> Option<View<'_>> {
-        View::new(self.group()?, self.now.ms(), clock::boot_ms())
+        View::new(self.group()?, clock::now_ms())
     }
 
     /// Call this after the cluster's actions, and before [`Task`]s run. Returns whether this node
@@ -101,8 +101,7 @@ impl Core {
             return;
         }
         let cluster = self.cluster.as_deref();
-        let Some(view) = cluster.and_then(|it| View::new(it, self.now.ms(), clock::boot_ms()))
-        else {
+        let Some(view) = cluster.and_then(|it| View::new(it, clock::now_ms())) else {
             return;
         };
         for event in self.group.events.poll(&view) {

@@ -65,7 +65,7 @@ impl Core {
     pub fn expire_idempotent_ids(&mut self) {
         if self.debug.active_expire && self.keyspace.has_idempotent_streams() {
             let slice = Slice::begin(2 * EXPIRE_SLICE_US);
-            self.keyspace.set_now(self.now.ms());
+            self.keyspace.set_now(self.now.unix_ms());
             self.keyspace.expire_idempotent_ids(|| slice.is_over());
         }
     }

@@ -27,7 +27,7 @@ pub enum Lifecycle {
     /// a busy script. Each turn tries to begin the shutdown.
     ShutdownScheduled(ShutdownOptions),
     /// Writes are paused until the replicas have the log up to `offset`, or until the time
-    /// `until_ms` since the epoch. A handover of the slots runs in this state, too.
+    /// `until_ms`. A handover of the slots runs in this state, too.
     WaitingForReplicas {
         options: ShutdownOptions,
         offset: u64,

@@ -6,7 +6,6 @@ use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
 use crate::cluster::{LibraryTexts, NodeId};
 use crate::config::AppendFsync;
-use crate::io::clock;
 use crate::log::Follower;
 use crate::migration::libraries;
 use crate::migration::slots::{Action, Env, SlotMigrations};
@@ -21,8 +20,7 @@ impl Core {
         let is_synced = self.config.appendfsync != AppendFsync::No;
         let mut env = Env {
             config: &self.config,
-            now: self.now,
-            boot_ms: clock::boot_ms(),
+            now: self.now.with_fresh_timers(),
             cluster: self.cluster.as_deref_mut().expect("only a cluster node migrates slots"),
             copied,
             keyspace: &mut self.keyspace,
@@ -38,15 +36,14 @@ impl Core {
             actions: Vec::new(),
         };
         let result = call(&mut self.migration.slots, &mut env);
-        let Env { actions, boot_ms, .. } = env;
-        for action in actions {
+        for action in env.actions {
             match action {
                 Action::Close(client) => self.tasks.push(Task::Close(client)),
                 Action::Resume(client) => self.tasks.push(Task::Unblocked(client)),
                 Action::RequestAcks => self.replication.request_acks(),
             }
         }
-        self.pause_for_exports(boot_ms);
+        self.pause_for_exports();
         let has_exports = self.migration.slots.needed_offset().is_some();
         if has_exports != self.log.has_exports() {
             self.follow_changes(Follower::Exports, has_exports);
@@ -54,12 +51,11 @@ impl Core {
         result
     }
 
-    fn pause_for_exports(&mut self, boot_ms: u64) {
+    fn pause_for_exports(&mut self) {
         let pause = self.clients.pause_mut();
         if let Some(until_ms) = self.migration.slots.paused_until_ms() {
             // The export ends the pause itself. The margin lets it come first.
-            let until_ms = self.now.ms() + until_ms.saturating_sub(boot_ms) + 1000;
-            pause.start(PauseBy::Migration, PauseMode::Write, until_ms);
+            pause.start(PauseBy::Migration, PauseMode::Write, until_ms + 1000);
             self.update_expire_mode();
         } else if pause.end(PauseBy::Migration) {
             self.tasks.push(Task::Unpaused);

@@ -116,8 +116,8 @@ pub struct Core {
 pub struct Identity {
     /// Forty hex digits that are new at each start.
     pub run_id: String,
-    /// The start time in microseconds since the Unix epoch.
-    pub started_us: u64,
+    /// When the process has started.
+    pub started: Now,
     /// The addresses that the node listens on, for INFO.
     pub listeners: Vec<Listening>,
     /// The path of the program, for INFO.
@@ -143,7 +143,7 @@ impl Core {
         let keyspace = Keyspace::new(config.databases as usize, config.cluster_enabled);
         let identity = Identity {
             run_id: rng::hex_id(),
-            started_us: now.unix_us,
+            started: now,
             listeners: Vec::new(),
             executable: String::new(),
             command_names,
@@ -159,7 +159,7 @@ impl Core {
             ports: cluster_settings::Ports::default(),
             clients,
             stats: Stats::new(identity.command_names.len()),
-            snapshots: Snapshots::new(now.seconds()),
+            snapshots: Snapshots::new(now),
             memory,
             reclaimer: Reclaimer::default(),
             lifecycle: Lifecycle::Running,
@@ -190,7 +190,10 @@ impl Core {
     /// Sets the time for lookups, and for units that start later.
     pub fn set_now(&mut self, now: Now) {
         self.now = now;
-        self.keyspace.set_now(now.ms());
+        self.keyspace.set_now(now.unix_ms());
+        if let Some(cluster) = &mut self.cluster {
+            cluster.peers.nodes.skew = now.skew();
+        }
     }
 
     /// Whether the keys, the functions and the log show the same moment between two units. This is

@@ -125,7 +125,7 @@ impl Core {
                 core.keyspace.expire_if_needed(db, &key);
                 core.keyspace.expire_fields_to_read(db, &key);
             });
-            self.replication.tell_time(self.now.ms());
+            self.replication.tell_time(self.now.unix_ms());
         }
     }
 

@@ -27,7 +27,7 @@ impl Core {
 
     /// Reports an event that began at about `now` to the latency monitor.
     pub fn latency_event(&mut self, event: &'static str, ms: u64) {
-        self.stats.latency.record(&self.config, self.now.ms(), event, ms);
+        self.stats.latency.record(&self.config, self.now.unix_ms(), event, ms);
     }
 
     /// Adds a command that began at about `now` to a log, if `figure` reaches the log's threshold.
@@ -92,7 +92,7 @@ impl Core {
 
     /// The processor time is that of the cron's last sample.
     pub fn moment(&self) -> Moment {
-        Moment { unix_ms: self.now.ms(), cpu: self.stats.system.cpu }
+        Moment { at_ms: self.now.ms(), cpu: self.stats.system.cpu }
     }
 
     /// Ends a recording of hot keys whose duration has passed.

@@ -159,7 +159,7 @@ impl Core {
     /// Updates the time of the node after a long unit.
     #[cold]
     pub fn refresh_clock(&mut self) {
-        self.set_now(Now { unix_us: clock::unix_us() });
+        self.set_now(Now::read());
         self.laps.pause();
     }
 }

@@ -62,7 +62,13 @@ impl<'a> Context<'a> {
         Cursor::new(self.args, first)
     }
 
-    /// Returns the unit's time in milliseconds since the epoch.
+    /// Returns the unit's time of day, for expiry and for times that clients see.
+    #[inline]
+    pub fn unix_ms(&self) -> u64 {
+        self.unit.now.unix_ms()
+    }
+
+    /// Returns the unit's time on the clock for timers.
     #[inline]
     pub fn now_ms(&self) -> u64 {
         self.unit.now.ms()

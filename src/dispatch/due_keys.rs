@@ -56,11 +56,11 @@ fn find_due<'a>(
     if !command.is_routed() || command.is_routed_by_channels() {
         return;
     }
-    let (keyspace, now_ms) = (&core.keyspace, core.now.ms() as i64);
+    let (keyspace, unix_ms) = (&core.keyspace, core.now.unix_ms() as i64);
     for name in keyspec::routed(command, args).map(|index| args.at(index)) {
         let key = keyspace.key(name);
-        let cutoff_ms = || core.durability.due_keys.cutoff_ms(now_ms, clock::boot_ms());
-        if keyspace.is_due(db, &key, now_ms) && keyspace.is_due(db, &key, cutoff_ms()) {
+        let cutoff_ms = || core.durability.due_keys.cutoff_ms(unix_ms, clock::now_ms());
+        if keyspace.is_due(db, &key, unix_ms) && keyspace.is_due(db, &key, cutoff_ms()) {
             due.push((db, name));
         }
     }
@@ -68,13 +68,13 @@ fn find_due<'a>(
 
 /// Returns whether the request waits for the answer.
 fn ask_primary(core: &mut Core, due: &[(usize, &[u8])]) -> bool {
-    let boot_ms = clock::boot_ms();
-    let hears_primary = core.cluster.as_ref().is_some_and(|it| it.members().hears_primary(boot_ms));
+    let now_ms = clock::now_ms();
+    let hears_primary = core.cluster.as_ref().is_some_and(|it| it.members().hears_primary(now_ms));
     if !hears_primary || core.replication.lacks_primary() {
         return false;
     }
     due.iter().for_each(|&(db, key)| core.ask_about_due_key(db, key));
-    let waits = core.durability.due_keys.ask(boot_ms);
+    let waits = core.durability.due_keys.ask(now_ms);
     if waits {
         core.with_quorum(|it, quorum, _| it.postpone(quorum));
     }

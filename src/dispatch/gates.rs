@@ -145,7 +145,7 @@ fn redirect(
     let is_moving =
         core.cluster.as_ref().is_some_and(|cluster| cluster.leaving.has_running_batch());
     let is_changing = |slot: Option<Slot>| {
-        core.cluster.as_deref().is_some_and(|it| it.is_changing_owner(slot, clock::boot_ms()))
+        core.cluster.as_deref().is_some_and(|it| it.is_changing_owner(slot, clock::now_ms()))
     };
     let waits = match &error {
         Error::TryAgain => is_moving,

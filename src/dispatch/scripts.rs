@@ -436,7 +436,7 @@ impl ScriptHost<'_> {
         core.log.resume(changes);
         core.running.resume(running);
         env.unit.skip_errors(core.stats.errors_total.saturating_sub(errors));
-        core.keyspace.set_now(env.unit.now.ms());
+        core.keyspace.set_now(env.unit.now.unix_ms());
     }
 
     /// Counts a command that a gate refused. Returns the error for the script.

@@ -16,7 +16,7 @@ const ANSWER_VALID_MS: u64 = 20;
 /// Reads stop waiting when the primary has not answered for this long.
 const PATIENCE_MS: u64 = 1000;
 
-/// The questions of a replica and the answers. `boot_ms` is a time on the clock for leases.
+/// The questions of a replica and the answers.
 #[derive(Debug, Default)]
 pub struct DueKeys {
     /// When the first and the last question since the last answer were sent.
@@ -27,28 +27,28 @@ pub struct DueKeys {
 }
 
 impl DueKeys {
-    /// A key with an earlier expiry is due. `now_ms` is the replica's time of day.
-    pub fn cutoff_ms(&self, now_ms: i64, boot_ms: u64) -> i64 {
+    /// A key with an earlier expiry is due. `unix_ms` is the replica's time of day.
+    pub fn cutoff_ms(&self, unix_ms: i64, now_ms: u64) -> i64 {
         match self.answer {
-            Some((primary_ms, at_ms)) if boot_ms - at_ms < ANSWER_VALID_MS => {
-                primary_ms.min(now_ms)
+            Some((primary_ms, at_ms)) if now_ms - at_ms < ANSWER_VALID_MS => {
+                primary_ms.min(unix_ms)
             }
-            _ => now_ms,
+            _ => unix_ms,
         }
     }
 
     /// Notes a question. Returns whether the read should wait for the answer.
-    pub fn ask(&mut self, boot_ms: u64) -> bool {
+    pub fn ask(&mut self, now_ms: u64) -> bool {
         let first_ms = match self.asked_ms {
-            Some((first_ms, last_ms)) if boot_ms - last_ms < PATIENCE_MS => first_ms,
-            _ => boot_ms,
+            Some((first_ms, last_ms)) if now_ms - last_ms < PATIENCE_MS => first_ms,
+            _ => now_ms,
         };
-        self.asked_ms = Some((first_ms, boot_ms));
-        boot_ms - first_ms < PATIENCE_MS
+        self.asked_ms = Some((first_ms, now_ms));
+        now_ms - first_ms < PATIENCE_MS
     }
 
-    pub fn on_answer(&mut self, primary_ms: i64, boot_ms: u64) {
-        (self.asked_ms, self.answer) = (None, Some((primary_ms, boot_ms)));
+    pub fn on_answer(&mut self, primary_ms: i64, now_ms: u64) {
+        (self.asked_ms, self.answer) = (None, Some((primary_ms, now_ms)));
         self.answers += 1;
     }
 

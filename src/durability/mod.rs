@@ -75,13 +75,13 @@ pub struct Durability {
     /// Whether clients in `held` may have committed replies.
     may_release: bool,
     released: VecDeque<usize>,
-    /// When this node lost contact with the required replicas, in ms since the epoch.
+    /// When this node lost contact with the required replicas.
     cut_off_since_ms: Option<u64>,
     /// The committed turn while clients wait, and since when it has not changed.
     stall: Option<(u64, u64)>,
     /// On a replica: where the last change of the running turn ends in the log.
     copied_end: Option<u64>,
-    /// Since when the shard has been unable to serve requests, on the clock for leases.
+    /// Since when the shard has been unable to serve requests.
     unready_since_ms: Option<u64>,
     /// What the shard could do when a request began to wait for it.
     postponed: Option<Readiness>,

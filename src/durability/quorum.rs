@@ -111,7 +111,7 @@ impl Quorum<'_> {
     pub(super) fn is_reached(&self) -> bool {
         let wanted = self.wanted();
         match self.shard() {
-            Some(cluster) if self.is_replica => cluster.members().hears_primary(clock::boot_ms()),
+            Some(cluster) if self.is_replica => cluster.members().hears_primary(clock::now_ms()),
             _ => wanted == 0 || self.acking_replicas() >= wanted,
         }
     }

@@ -41,7 +41,7 @@ impl Durability {
             return Readiness { reads, writes: reads, is_replica, progress };
         }
         // The clock is read after the request has arrived. So a pause cannot hide the lease's end.
-        let has_lease = cluster.role.has_lease(clock::boot_ms());
+        let has_lease = cluster.role.has_lease(clock::now_ms());
         let reads = has_lease || cluster.settings.allow_reads_when_down && is_committed;
         Readiness { reads, writes: has_lease && quorum.can_commit(), is_replica, progress }
     }
@@ -52,7 +52,7 @@ impl Durability {
         if if writes { readiness.writes } else { readiness.reads } {
             return Ok(true);
         }
-        let now_ms = clock::boot_ms();
+        let now_ms = clock::now_ms();
         if now_ms - *self.unready_since_ms.get_or_insert(now_ms) < PATIENCE_MS {
             self.postponed.get_or_insert(readiness);
             return Ok(false);

@@ -38,7 +38,7 @@ pub fn readiness(core: &Core) -> Response {
 /// The response to `/primary`. In a failover group, it is a success on one node at most.
 pub fn primary(core: &Core) -> Response {
     let serves = core.cluster.as_deref().is_none_or(|cluster| {
-        let standing = cluster.group().standing(cluster.myself(), core.now.ms(), clock::boot_ms());
+        let standing = cluster.group().standing(cluster.myself(), clock::now_ms());
         cluster.has_slots() && standing == Standing::Current
     });
     match serves && !core.is_replica() && !core.is_loading() {
@@ -101,7 +101,7 @@ fn membership(cluster: &Cluster) -> Result<String, String> {
 }
 
 fn lease(cluster: &Cluster) -> Result<String, String> {
-    match cluster.role.has_lease(clock::boot_ms()) {
+    match cluster.role.has_lease(clock::now_ms()) {
         true => Ok("a primary with a lease".into()),
         false => Err("this primary has no lease from its replicas".into()),
     }

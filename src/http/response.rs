@@ -64,7 +64,7 @@ impl Response {
     pub fn sealed(mut self, now: Now, is_head: bool) -> Self {
         /// The last second of the year 9999. HTTP has no later date.
         const SECONDS_MAX: u64 = 253_402_300_799;
-        let date = UNIX_EPOCH + Duration::from_secs(now.seconds().min(SECONDS_MAX));
+        let date = UNIX_EPOCH + Duration::from_secs(now.unix_s().min(SECONDS_MAX));
         let text = format!(
             "HTTP/1.1 {} {}\r\nDate: {}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\
              Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
@@ -127,7 +127,7 @@ mod tests {
 
     #[test]
     fn the_head_tells_the_length_of_the_body() {
-        let now = Now { unix_us: 1_700_000_000_000_000 };
+        let now = Now::at(1_700_000_000_000_000);
         let response = Response::text(503, "no\n").closing().sealed(now, false);
         let text = whole(&response);
         assert!(text.starts_with("HTTP/1.1 503 Service Unavailable\r\n"), "{text}");

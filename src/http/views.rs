@@ -72,7 +72,8 @@ fn autopilot(core: &Core, may_see_all: bool, json: &mut Json) {
                 return;
             }
             for event in core.autopilot.iter().flat_map(|it| it.events()).rev().take(EVENTS_MAX) {
-                json.list(|json| _ = json.number(event.at_ms).text(event.text.as_bytes()));
+                let at_ms = core.now.skew().to_unix_ms(event.at_ms);
+                json.list(|json| _ = json.number(at_ms).text(event.text.as_bytes()));
             }
         });
     });

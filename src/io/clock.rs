@@ -1,4 +1,7 @@
 //! The only module that reads the clocks of the system.
+//!
+//! The time of day may jump in both directions. So it is only for expiry, for logs, and for times
+//! that clients, files or peers see. Every timer runs on [`now_ms`], which is monotonic.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
@@ -8,23 +11,74 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 #[cfg(test)]
 use super::simulated;
 
-/// A point in time.
+/// A point in time, on both clocks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Now {
-    /// Wall clock, microseconds since the Unix epoch.
+    /// The time of day, in microseconds since the Unix epoch.
     pub unix_us: u64,
+    timers_ms: u64,
 }
 
 impl Now {
-    /// Milliseconds since the Unix epoch.
+    /// Reads both clocks.
+    pub fn read() -> Now {
+        Now { unix_us: unix_us(), timers_ms: now_ms() }
+    }
+
+    /// A point at which both clocks show the same time.
+    pub const fn at(unix_us: u64) -> Now {
+        Now { unix_us, timers_ms: unix_us / 1000 }
+    }
+
+    /// Reads only the clock for timers again, so no further key expires.
+    pub fn with_fresh_timers(self) -> Now {
+        Now { timers_ms: now_ms(), ..self }
+    }
+
+    /// Milliseconds on the clock for timers ([`now_ms`]).
     #[inline]
     pub fn ms(self) -> u64 {
+        self.timers_ms
+    }
+
+    /// Seconds on the clock for timers.
+    pub fn seconds(self) -> u64 {
+        self.timers_ms / 1000
+    }
+
+    /// Milliseconds since the Unix epoch.
+    #[inline]
+    pub fn unix_ms(self) -> u64 {
         self.unix_us / 1000
     }
 
     /// Seconds since the Unix epoch.
-    pub fn seconds(self) -> u64 {
+    pub fn unix_s(self) -> u64 {
         self.unix_us / 1_000_000
+    }
+
+    /// The distance of the two clocks. They are read one after the other, so it is rounded.
+    /// Otherwise the shown time of a past event would vary.
+    pub fn skew(self) -> Skew {
+        const STEP_MS: i64 = 100;
+        let exact_ms = self.unix_ms() as i64 - self.timers_ms as i64;
+        Skew((exact_ms + STEP_MS / 2).div_euclid(STEP_MS) * STEP_MS)
+    }
+}
+
+/// By how many milliseconds the time of day is ahead of the clock for timers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Skew(i64);
+
+impl Skew {
+    /// Converts a time of a timer to the time of day. 0 means "never" on both clocks.
+    pub fn to_unix_ms(self, timer_ms: u64) -> u64 {
+        if timer_ms == 0 { 0 } else { timer_ms.saturating_add_signed(self.0) }
+    }
+
+    /// The reverse of [`Skew::to_unix_ms`].
+    pub fn to_timer_ms(self, unix_ms: u64) -> u64 {
+        Skew(-self.0).to_unix_ms(unix_ms)
     }
 }
 
@@ -60,18 +114,24 @@ pub fn processor_us() -> u64 {
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
 
-/// Returns milliseconds on a monotonic clock that also counts the time in which the machine is
-/// suspended. Leases need such a clock.
-pub fn boot_ms() -> u64 {
+/// Returns the time of the clock for timers. It is monotonic, and also counts the time in which the
+/// machine is suspended, as leases require. It starts at the time of day, so 0 is long ago.
+pub fn now_ms() -> u64 {
+    static ORIGIN_US: LazyLock<u64> = LazyLock::new(|| unix_us().saturating_sub(since_boot_us()));
     #[cfg(test)]
     if let Some(ns) = simulated::monotonic_ns() {
-        return ns / 1_000_000;
+        // Years away from the time of day, so that code which mixes the clocks fails.
+        return 1_000_000_000_000 + ns / 1_000_000;
     }
+    (*ORIGIN_US + since_boot_us()) / 1000
+}
+
+fn since_boot_us() -> u64 {
     #[cfg(target_os = "linux")]
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     #[cfg(not(target_os = "linux"))]
     let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
-    time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
+    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
 }
 
 /// Returns the time of the monotonic clock, for deadlines.

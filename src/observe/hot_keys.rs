@@ -46,7 +46,7 @@ impl Cost {
 /// A time, and the processor time that the process has used until then.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
-    pub unix_ms: u64,
+    pub at_ms: u64,
     pub cpu: CpuTime,
 }
 
@@ -87,8 +87,8 @@ impl HotKeys {
 
     /// Stops the recording if its duration has passed.
     pub fn poll(&mut self, now: Moment) {
-        let end_ms = self.options.duration_ms.map(|ms| self.started.unix_ms + ms);
-        if self.is_running() && end_ms.is_some_and(|end_ms| end_ms <= now.unix_ms) {
+        let end_ms = self.options.duration_ms.map(|ms| self.started.at_ms + ms);
+        if self.is_running() && end_ms.is_some_and(|end_ms| end_ms <= now.at_ms) {
             self.stopped = Some(now);
         }
     }

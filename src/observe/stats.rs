@@ -170,7 +170,7 @@ impl Stats {
     }
 
     /// Updates the rates. Call this every 100 ms.
-    pub fn sample_rates(&mut self, monotonic_us: u64, unix_seconds: u64) {
+    pub fn sample_rates(&mut self, monotonic_us: u64, now_s: u64) {
         let rates = &mut self.rates;
         for (rate, counter) in [
             (&mut rates.commands, self.commands_processed),
@@ -184,7 +184,7 @@ impl Stats {
         }
         rates.turn_us.sample(self.loop_turns, self.loop_nanos / 1000, 1);
         // Old maxima must also disappear if there are no clients.
-        self.note_buffers(BufferPeak::default(), unix_seconds);
+        self.note_buffers(BufferPeak::default(), now_s);
     }
 
     pub fn rates(&self) -> &Rates {
@@ -192,8 +192,8 @@ impl Stats {
     }
 
     /// Includes the buffers of a client in [`Stats::largest_buffers`].
-    pub fn note_buffers(&mut self, buffers: BufferPeak, unix_seconds: u64) {
-        self.peaks.note(buffers, unix_seconds);
+    pub fn note_buffers(&mut self, buffers: BufferPeak, now_s: u64) {
+        self.peaks.note(buffers, now_s);
     }
 
     /// The largest buffers of clients in the last seconds.

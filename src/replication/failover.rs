@@ -9,7 +9,7 @@ use crate::config::ReplicaOf;
 pub struct FailoverRequest {
     /// `None` for the first replica that has all changes.
     pub target: Option<ReplicaOf>,
-    /// The deadline for the replica to catch up, in ms since the epoch.
+    /// The deadline for the replica to catch up.
     pub until_ms: Option<u64>,
     /// Whether the target becomes the primary at `until_ms` even if it lacks changes. Otherwise the
     /// failover is aborted then.

@@ -39,7 +39,7 @@ pub(super) enum State {
     Up { client: ClientId, stream: Box<CommandStream> },
 }
 
-/// All times are ms since the epoch. The address of the primary is `config.replicaof`.
+/// The address of the primary is `config.replicaof`.
 #[derive(Default)]
 pub(super) struct PrimaryLink {
     pub(super) state: State,

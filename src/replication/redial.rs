@@ -22,7 +22,7 @@ const DOUBLINGS_MAX: u32 = 8;
 /// The interval of the cron that sends heartbeats and connects again, as in Redis.
 const LINK_CRON_MS: u64 = 1000;
 
-/// What a link remembers about its attempts. All times are ms since the epoch.
+/// What a link remembers about its attempts.
 #[derive(Default)]
 pub(super) struct Redial {
     /// Whether the last handshake has failed for a reason that often ends within milliseconds.

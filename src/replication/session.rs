@@ -197,7 +197,7 @@ impl Session {
         self.confirmed
     }
 
-    /// When the replica last showed that it is alive, in ms since the epoch.
+    /// When the replica last showed that it is alive.
     pub fn heard_ms(&self) -> u64 {
         self.heard_ms
     }
@@ -435,8 +435,8 @@ impl Replication {
     }
 
     /// Like [`Replication::request_acks`], but the request names this primary's time of day.
-    pub fn tell_time(&mut self, now_ms: u64) {
-        (self.wants_acks, self.told_time_ms) = (true, Some(now_ms));
+    pub fn tell_time(&mut self, unix_ms: u64) {
+        (self.wants_acks, self.told_time_ms) = (true, Some(unix_ms));
     }
 
     /// Begins a round, and returns the replicas that belong to it.

@@ -56,9 +56,9 @@ pub struct View<'a> {
 
 impl<'a> View<'a> {
     /// `None` if the cluster is no group, or if this node knows no primary yet.
-    pub fn new(cluster: &'a Cluster, now_ms: u64, boot_ms: u64) -> Option<View<'a>> {
+    pub fn new(cluster: &'a Cluster, now_ms: u64) -> Option<View<'a>> {
         let (name, primary) = (cluster.settings.group.as_deref()?, cluster.group().primary()?);
-        let standing = cluster.group().standing(primary, now_ms, boot_ms);
+        let standing = cluster.group().standing(primary, now_ms);
         Some(View { name, standing, cluster, primary, now_ms })
     }
 

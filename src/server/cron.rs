@@ -116,7 +116,7 @@ impl EventLoop {
         self.cron.set_hz(core);
         self.process.iter().for_each(|it| _ = it.apply(Apply::Watchdog, &core.config));
         self.listeners.retry();
-        core.memory.update_peak(core.now.seconds());
+        core.memory.update_peak(core.now.unix_s());
         if self.cron.every(Duration::from_millis(100)) {
             self.sample_system_if_used(core);
             core.poll_hot_keys();

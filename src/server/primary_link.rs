@@ -298,7 +298,7 @@ fn asks_for_ack(args: Args<'_>) -> bool {
 /// REPLCONF GETACK names the primary's time if it answers a question about a due key.
 fn note_primary_time(core: &mut Core, args: Args<'_>) {
     if let Some(primary_ms) = args.get(2).and_then(parse_i64) {
-        core.durability.due_keys.on_answer(primary_ms, clock::boot_ms());
+        core.durability.due_keys.on_answer(primary_ms, clock::now_ms());
     }
 }
 

@@ -75,7 +75,7 @@ impl Server {
         let process = open_process(&mut config)?;
         let (poll, registry, waker) = Poll::open(Source::Waker.token())?;
         let table = crate::commands::table(&config)?;
-        let now = Now { unix_us: clock::unix_us() };
+        let now = Now::read();
         let config = with_defaults(config);
         let saved = config.has_bus().then(|| SavedState::load(&config)).transpose()?;
         let mut bound = listeners::bind_all(&config)?;

@@ -25,7 +25,7 @@ impl EventLoop {
     /// Begins to load the data. Turns follow.
     pub(super) fn start(&mut self, core: &mut Core) -> io::Result<()> {
         self.sample_system(core);
-        core.memory.update_peak(core.now.seconds());
+        core.memory.update_peak(core.now.unix_s());
         self.announce_start(core);
         self.begin_load(core)?;
         self.turn_started = CycleClock::now();
@@ -37,7 +37,7 @@ impl EventLoop {
     pub(super) fn turn(&mut self, core: &mut Core, timeout: Duration) -> io::Result<()> {
         self.poll.wait(&mut self.events, timeout)?;
         self.turn_started = CycleClock::now();
-        core.set_now(Now { unix_us: clock::unix_us() });
+        core.set_now(Now::read());
         self.unless_busy(core, |_, core| wake_cluster(core));
         self.always(core, Self::take_events);
         self.unless_busy(core, Self::poll_load).transpose()?;
@@ -232,7 +232,7 @@ impl EventLoop {
     /// Replies to blocked commands whose time is over, and to WAIT if its replicas have answered.
     fn answer_blocked(&mut self, core: &mut Core) {
         if core.clients.deadline_count() > 0 {
-            blocked::time_out(core, self.table, clock::unix_ms());
+            blocked::time_out(core, self.table, clock::now_ms());
         }
         if core.replication.has_ack_waiters() {
             blocked::serve_acks(core, self.table);

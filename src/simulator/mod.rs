@@ -344,7 +344,7 @@ impl Nodes {
         for node in 0..self.count() {
             self.inside(node, |node| {
                 let cluster = node.core.cluster.as_mut().expect("a cluster node");
-                cluster.found(&founders, clock::unix_ms());
+                cluster.found(&founders, clock::now_ms());
             });
         }
     }

@@ -24,6 +24,8 @@ const SURVIVED: &[Fault] = &[
     Fault::Isolation,
     Fault::LostVolume,
     Fault::WrongDns,
+    Fault::ClockJump,
+    Fault::ClockLeap,
 ];
 
 /// The time without service may be this many node timeouts, and [`ELECTION`].

@@ -168,9 +168,9 @@ impl Watch {
 
 impl Lease {
     fn of(node: HostId, cluster: &Cluster) -> Option<Lease> {
-        let boot_ms = clock::boot_ms();
+        let now_ms = clock::now_ms();
         if !cluster.role.has_members()
-            || !cluster.role.has_lease(boot_ms)
+            || !cluster.role.has_lease(now_ms)
             || cluster.routing.state() != State::Ok
         {
             return None;
@@ -179,7 +179,7 @@ impl Lease {
         let mut slots = table.owned_by(cluster.myself())?.clone();
         table.migrating().chain(table.importing()).for_each(|(slot, _)| _ = slots.remove(slot));
         // A part of the current millisecond has passed. A lone member has an endless lease.
-        let left_ms = (cluster.role.shard().lease_until_ms() - boot_ms - 1).min(u32::MAX.into());
+        let left_ms = (cluster.role.shard().lease_until_ms() - now_ms - 1).min(u32::MAX.into());
         let speed = 1.0 + simulated::host(node, |host| host.drift_ppm) as f64 / 1e6;
         Some(Lease { slots, end: simulated::now() + ms(left_ms).div_f64(speed) })
     }

@@ -29,7 +29,7 @@ const EMPTY_KEYS_LOGGED: u64 = 10;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadProgress {
-    /// Seconds since the Unix epoch.
+    /// On the clock for timers.
     pub started_s: u64,
     /// 0 if the size is unknown.
     pub total_bytes: u64,
@@ -253,7 +253,8 @@ impl<R: Read> Loader<R> {
         match self.reader.next_item() {
             Ok(Item::Key(entry)) => {
                 self.keys += 1;
-                if !keeps_expired && entry.expire_at.is_some_and(|at| at < env.now.ms() as i64) {
+                if !keeps_expired && entry.expire_at.is_some_and(|at| at < env.now.unix_ms() as i64)
+                {
                     figures.load.keys_expired += 1;
                     self.expired.push((self.db, entry.key.into()));
                 } else {
@@ -273,7 +274,7 @@ impl<R: Read> Loader<R> {
                     b"shard-entry" => self.shard_entries.push(value.into()),
                     b"repl-offset" => self.origin_offset = number(),
                     b"repl-stream-db" => self.origin_db = number().unwrap_or(0) as usize,
-                    _ => note_fact(name, value, &mut figures.load, env.now.seconds()),
+                    _ => note_fact(name, value, &mut figures.load, env.now.unix_s()),
                 }
             }
             Ok(Item::Function(text)) => {

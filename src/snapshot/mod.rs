@@ -152,7 +152,7 @@ pub struct Ended {
 /// The progress of a snapshot that is being written.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Progress {
-    /// Seconds since the Unix epoch.
+    /// On the clock for timers.
     pub started_s: u64,
     pub keys_total: u64,
     pub keys_written: u64,
@@ -163,11 +163,11 @@ pub struct Progress {
     pub copies_peak_bytes: u64,
 }
 
-/// What earlier snapshots and loads have done. Times are seconds since the Unix epoch.
+/// What earlier snapshots and loads have done.
 #[derive(Debug, Default)]
 pub struct Figures {
     /// The end of the last successful save. At first, the start of the node.
-    pub last_save_s: u64,
+    pub last_save: Now,
     /// The start of the last background save.
     last_try_s: u64,
     /// True from a failed background save until the next successful save.
@@ -227,7 +227,7 @@ pub struct Snapshots {
 }
 
 impl Snapshots {
-    pub fn new(now_s: u64) -> Self {
+    pub fn new(now: Now) -> Self {
         Snapshots {
             background: None,
             load: Load::Idle,
@@ -237,7 +237,7 @@ impl Snapshots {
             is_scheduled: false,
             file_number: 0,
             waker: None,
-            figures: Figures { last_save_s: now_s, ..Figures::default() },
+            figures: Figures { last_save: now, ..Figures::default() },
         }
     }
 
@@ -327,7 +327,7 @@ impl Snapshots {
     /// Returns a save point that `dirty` changes have reached, if a save may start now. While
     /// writes are refused, no more changes can come, so only the time counts.
     pub fn due_save_point(&self, config: &Config, dirty: u64, now_s: u64) -> Option<SavePoint> {
-        let since_s = now_s.saturating_sub(self.figures.last_save_s);
+        let since_s = now_s.saturating_sub(self.figures.last_save.seconds());
         let is_reached = |point: &&SavePoint| {
             (dirty >= u64::try_from(point.changes).unwrap_or(0) || self.refuses_writes(config))
                 && since_s > u64::try_from(point.seconds).unwrap_or(0)
@@ -485,7 +485,7 @@ impl Snapshots {
     fn end(&mut self, job: Job, keyspace: &mut Keyspace) -> Ended {
         let dirty_before = job.dirty_before();
         let ended = job.finish(keyspace);
-        let (figures, now_s) = (&mut self.figures, clock::unix_us() / 1_000_000);
+        let (figures, now_s) = (&mut self.figures, clock::now_ms() / 1000);
         if ended.purpose.is_save() {
             figures.last_seconds = Some(now_s.saturating_sub(ended.progress.started_s));
         }
@@ -513,7 +513,7 @@ impl Snapshots {
         log::info!("DB saved on disk");
         // FLUSHALL may have saved and reset the counter in between.
         keyspace.dirty = keyspace.dirty.saturating_sub(changes);
-        (self.figures.last_save_s, self.figures.has_failed) = (clock::unix_us() / 1_000_000, false);
+        (self.figures.last_save, self.figures.has_failed) = (Now::read(), false);
         self.figures.consecutive_failures = 0;
     }
 
@@ -609,11 +609,11 @@ mod tests {
             let mut keyspace = Keyspace::new(config.databases as usize, false);
             keyspace.set_now(now_ms);
             Bench {
-                snapshots: Snapshots::new(now_ms / 1000),
+                snapshots: Snapshots::new(Now::at(now_ms * 1000)),
                 config: config.dir(dir.path()).unwrap(),
                 keyspace,
                 scripts: Scripts::new(Version([7, 2, 6])),
-                now: Now { unix_us: now_ms * 1000 },
+                now: Now::at(now_ms * 1000),
                 dir,
             }
         }
@@ -667,7 +667,7 @@ mod tests {
     #[test]
     fn after_a_failure_writes_stop_and_the_next_try_waits() {
         let mut bench = bench(1000);
-        bench.now.unix_us *= 2;
+        bench.now = Now::at(2 * bench.now.unix_us);
         bench.start(Purpose::Save);
         assert_eq!(bench.due(10_000, 2000), None, "a snapshot is being written");
         bench.snapshots.fail();
@@ -691,7 +691,10 @@ mod tests {
         assert!(matches!(bench.wait(), Outcome::Complete { .. }));
         let figures = bench.snapshots.figures();
         assert_eq!(bench.keyspace.dirty, 3);
-        assert_eq!(figures.last_seconds.map(|it| it / 1000), Some(figures.last_save_s / 1000 - 1));
+        assert_eq!(
+            figures.last_seconds.map(|it| it / 1000),
+            Some(figures.last_save.seconds() / 1000 - 1)
+        );
         assert_eq!(bench.files(), ["dump.rdb"]);
     }
 
@@ -703,7 +706,9 @@ mod tests {
         assert!(!bench.snapshots.cancel(&mut bench.keyspace));
         assert_eq!(bench.wait(), Outcome::Cancelled);
         let figures = bench.snapshots.figures();
-        assert!(!figures.has_failed && figures.last_save_s == 1000 && bench.files().is_empty());
+        assert!(
+            !figures.has_failed && figures.last_save.seconds() == 1000 && bench.files().is_empty()
+        );
     }
 
     #[test]

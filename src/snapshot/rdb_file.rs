@@ -63,7 +63,7 @@ impl Snapshots {
         let loaded = loader.step(&mut self.figures, &mut env).map_err(|error| {
             if let Some(words) = loader.describe(&error) {
                 log::warn!("{words}");
-                log_check(path, env.now.ms());
+                log_check(path, env.now.unix_ms());
             }
             refused(path, loader.bytes_read(), &error)
         })?;

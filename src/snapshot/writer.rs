@@ -305,7 +305,7 @@ impl Job {
 }
 
 fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> FileOptions {
-    let (config, now_s) = (env.config, env.now.seconds());
+    let (config, now_s) = (env.config, env.now.unix_s());
     let form = match purpose {
         Purpose::Base if !config.aof_use_rdb_preamble => {
             Form::Commands { stamp_s: config.aof_timestamp_enabled.then_some(now_s) }

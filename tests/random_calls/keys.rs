@@ -32,7 +32,7 @@ impl Bench {
         // Otherwise a node of another test would choose the seed while this node has keys.
         redis_rust::base::hash::choose_seed(None);
         let config = Config::default().set("proto-max-bulk-len", "1mb").expect("a directive");
-        let now = Now { unix_us: now_ms() as u64 * 1000 };
+        let now = Now::at(now_ms() as u64 * 1000);
         Bench { core: Core::new(config, table.full_names(), now), table, clients: 0 }
     }
 

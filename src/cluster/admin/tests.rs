@@ -26,7 +26,7 @@ impl Keys {
     }
 
     fn env(&self) -> Env<'_> {
-        Env { now_ms: NOW_MS, boot_ms: 0, keys: self, copied: Copied::default() }
+        Env { now_ms: NOW_MS, keys: self, copied: Copied::default() }
     }
 }
 

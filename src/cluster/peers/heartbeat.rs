@@ -457,7 +457,7 @@ impl Peers {
         {
             return;
         }
-        let pong_ms = u64::from(entry.pong_received_s) * 1000;
+        let pong_ms = self.nodes.skew.to_timer_ms(u64::from(entry.pong_received_s) * 1000);
         let node = &mut self.nodes[about];
         if pong_ms <= now_ms + CLOCK_TOLERANCE_MS && pong_ms > node.pong_received_ms {
             node.pong_received_ms = pong_ms;

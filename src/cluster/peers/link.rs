@@ -25,7 +25,7 @@ pub struct Link {
     pub is_verified: bool,
     /// Whether this node has opened the link to a host name.
     pub is_by_name: bool,
-    /// When the link was created, milliseconds since the Unix epoch.
+    /// When the link was created.
     pub created_ms: u64,
     /// The address of the other end. Empty if not known. While this node connects, it is the
     /// address or the host name that this node has dialed.

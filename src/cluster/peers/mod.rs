@@ -84,7 +84,7 @@ pub struct Peers {
     queue: Vec<Queued>,
     affiliation: Counted<Affiliation>,
     first_place: Counted<Option<FirstPlace>>,
-    /// Forgotten nodes, and the time when gossip may add each again (ms since the Unix epoch).
+    /// Forgotten nodes, and the time when gossip may add each again.
     forgotten: BTreeMap<NodeId, u64>,
     rng: Rng,
     /// The run number: a random number that tells this process from others with the same node ID.

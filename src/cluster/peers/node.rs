@@ -94,7 +94,7 @@ pub struct Viewer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailureReport {
     pub reporter: NodeId,
-    /// Time of the last report, in ms since the Unix epoch.
+    /// Time of the last report.
     pub at_ms: u64,
 }
 
@@ -141,7 +141,7 @@ impl Profile {
     }
 }
 
-/// A node of the cluster. All times are milliseconds since the Unix epoch. 0 means never.
+/// A node of the cluster. 0 means never.
 #[derive(Clone, Debug)]
 pub struct Node {
     profile: Profile,

@@ -9,6 +9,7 @@ use crate::cluster::{
     AdminError, ChangeCount, Epoch, Node, NodeFlags, NodeId, Outbox, Profile, ShardId, Todo,
     Urgency,
 };
+use crate::io::clock::Skew;
 
 /// The index of a node, valid as long as the node is in the table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -29,6 +30,8 @@ pub const NODES_MAX: usize = u16::MAX as usize;
 /// The table of nodes. The table counts each change that nodes.conf needs.
 #[derive(Debug, Default)]
 pub struct Nodes {
+    /// Converts the times of the nodes for gossip and for clients.
+    pub skew: Skew,
     slab: Slab<Node>,
     myself: NodeIndex,
     by_id: HashMap<NodeId, NodeIndex>,

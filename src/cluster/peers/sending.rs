@@ -14,6 +14,7 @@ use crate::cluster::{
     Action, Epoch, ForClients, Link, LinkId, MigrationId, Node, NodeFlags, NodeId, NodeIndex,
     Peers, SlotSet, SlotTable,
 };
+use crate::io::clock::Skew;
 
 /// Minimum number of nodes in the gossip of a heartbeat, if there are enough nodes.
 const GOSSIP_MIN: usize = 3;
@@ -306,7 +307,7 @@ impl Peers {
                 // early, which does no harm.
                 fresh -= 1;
             } else if node.last_in_gossip != self.heartbeats {
-                gossip.push(gossip_about(node));
+                gossip.push(gossip_about(node, self.nodes.skew));
                 self.nodes[index].last_in_gossip = self.heartbeats;
                 fresh -= 1;
             }
@@ -314,7 +315,8 @@ impl Peers {
         if self.pfail_nodes > 0 {
             let failing =
                 self.nodes.values().filter(|it| it.is(NodeFlags::PFAIL) && !it.in_handshake());
-            gossip.extend(failing.take(self.pfail_nodes).map(gossip_about));
+            gossip
+                .extend(failing.take(self.pfail_nodes).map(|it| gossip_about(it, self.nodes.skew)));
         }
         gossip
     }
@@ -376,11 +378,11 @@ fn client_extensions(announced: &ForClients) -> impl Iterator<Item = Extension> 
 }
 
 /// The gossip entry about a node (Redis: clusterSetGossipEntry).
-fn gossip_about(node: &Node) -> Gossip {
+fn gossip_about(node: &Node, skew: Skew) -> Gossip {
     Gossip {
         node: node.id,
-        ping_sent_s: (node.ping_sent_ms / 1000) as u32,
-        pong_received_s: (node.pong_received_ms / 1000) as u32,
+        ping_sent_s: (skew.to_unix_ms(node.ping_sent_ms) / 1000) as u32,
+        pong_received_s: (skew.to_unix_ms(node.pong_received_ms) / 1000) as u32,
         address: node.address.clone(),
         flags: node.flags & NodeFlags::ON_BUS,
     }

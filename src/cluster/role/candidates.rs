@@ -18,7 +18,6 @@ const SHARD_MS: u64 = 250;
 /// The start of this replica's attempt to replace its primary.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Start {
-    /// The time, in ms since the Unix epoch.
     pub(super) at_ms: u64,
     /// A random delay, so that replicas with unknown offsets do not ask at the same time.
     pub(super) spread_ms: u64,

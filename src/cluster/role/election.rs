@@ -82,10 +82,10 @@ impl Role {
             return Some(Demand { quorum: None, is_forced: true });
         }
         if self.is_recovering() && !cx.settings.replica_keeps_data {
-            let quorum = Some(self.members(cx).wanted_quorum(env.boot_ms));
+            let quorum = Some(self.members(cx).wanted_quorum(env.now_ms));
             return Some(Demand { quorum, is_forced: true });
         }
-        let has_rival = self.pacemaker.has_rival(&self.shard, cx.settings.timing(), env.boot_ms);
+        let has_rival = self.pacemaker.has_rival(&self.shard, cx.settings.timing(), env.now_ms);
         demand.or_else(|| (manual && self.has_members() && !has_rival).then(Demand::default))
     }
 
@@ -259,7 +259,7 @@ impl Role {
                  lacks are lost, and the former primary may answer reads for one more lease."
             );
         }
-        self.shard.stand(epoch, demand, env.boot_ms);
+        self.shard.stand(epoch, demand, env.now_ms);
         let start = match self.election.take() {
             Some(election) if !self.has_members() => election.start,
             _ => Start { at_ms: env.now_ms, spread_ms: 0, shards: 0, turn_ms: env.now_ms },
@@ -272,7 +272,7 @@ impl Role {
     /// Asks for votes as soon as the members have promised. Returns whether the majority has voted.
     fn collect_votes(&mut self, env: Env, cx: &mut Context) -> bool {
         self.note_shard_change(cx);
-        let Some(ballot) = self.shard.ballot(env.boot_ms) else { return false };
+        let Some(ballot) = self.shard.ballot(env.now_ms) else { return false };
         let asks_survivors = self.electorate(cx).needs_survivors();
         let Some(Election { request, .. }) = &mut self.election else { return false };
         let request = request.get_or_insert(Request {
@@ -427,7 +427,7 @@ impl Role {
     /// data.
     pub(crate) fn stand_without_promises(&mut self, env: Env, cx: &mut Context) {
         self.update_position(env.copied, cx);
-        let quorum = Some(self.members(cx).wanted_quorum(env.boot_ms));
+        let quorum = Some(self.members(cx).wanted_quorum(env.now_ms));
         self.stand(Demand { quorum, is_forced: true }, env, cx);
         cx.out.mark(Todo::FAILOVER);
     }

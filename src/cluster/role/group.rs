@@ -77,9 +77,9 @@ impl Group<'_> {
     }
 
     /// How sure this node is that `primary` still leads the group.
-    pub fn standing(&self, primary: NodeIndex, now_ms: u64, boot_ms: u64) -> Standing {
+    pub fn standing(&self, primary: NodeIndex, now_ms: u64) -> Standing {
         let works = if primary == self.nodes.myself() {
-            self.routing.state() == State::Ok && self.role.has_lease(boot_ms)
+            self.routing.state() == State::Ok && self.role.has_lease(now_ms)
         } else {
             self.hears(primary, now_ms) && self.hears_majority(now_ms)
         };

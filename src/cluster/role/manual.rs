@@ -248,7 +248,7 @@ impl Role {
         cx: &mut Context,
     ) -> Result<(), NoFailover> {
         let primary = self.group(cx).primary().ok_or(NoFailover::NoSuccessor)?;
-        match self.group(cx).standing(primary, env.now_ms, env.boot_ms) {
+        match self.group(cx).standing(primary, env.now_ms) {
             Standing::Current if self.manual.is_none() && !self.is_handing_over() => {}
             Standing::Unconfirmed => return Err(NoFailover::NoSuccessor),
             _ => return Err(NoFailover::InProgress),

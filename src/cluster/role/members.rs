@@ -58,8 +58,8 @@ impl Members<'_> {
     }
 
     /// Whether the primary keeps telling this replica the commit point.
-    pub fn hears_primary(&self, boot_ms: u64) -> bool {
-        self.role.pacemaker.hears_primary(&self.role.shard, self.settings.timing(), boot_ms)
+    pub fn hears_primary(&self, now_ms: u64) -> bool {
+        self.role.pacemaker.hears_primary(&self.role.shard, self.settings.timing(), now_ms)
     }
 
     /// The term that a replica names when it asks for the log. The primary refuses all other terms.
@@ -149,7 +149,7 @@ impl Members<'_> {
     }
 
     /// The members that the shard should have, with this node as its primary.
-    pub(super) fn wanted_quorum(&self, boot_ms: u64) -> Quorum<NodeId> {
+    pub(super) fn wanted_quorum(&self, now_ms: u64) -> Quorum<NodeId> {
         if self.replicas_to_ack() == 0 || self.foreign_member().is_some() {
             return Quorum::default();
         }
@@ -171,7 +171,7 @@ impl Members<'_> {
             let stays = |id: &&NodeId| !departed.contains(id) && !self.has_left(**id);
             members.extend(current.members.iter().filter(stays));
             // A node that still copies the data would make elections harder, and not help commits.
-            let is_up_to_date = |&id: &NodeId| self.role.shard.is_up_to_date(id, boot_ms);
+            let is_up_to_date = |&id: &NodeId| self.role.shard.is_up_to_date(id, now_ms);
             members.extend(nodes.map(|it| it.id).filter(is_up_to_date));
             members.retain(|id| !self.role.is_released(id));
         }
@@ -209,20 +209,20 @@ impl Role {
         &mut self,
         replica: NodeId,
         ms: u64,
-        boot_ms: u64,
+        now_ms: u64,
         cx: &mut Context,
     ) {
         let stays = |&&member: &&NodeId| {
             ![replica, cx.me().id].contains(&member)
                 && !self.is_released(&member)
-                && self.shard.is_up_to_date(member, boot_ms)
+                && self.shard.is_up_to_date(member, now_ms)
         };
         let staying = self.shard.members().current.members.iter().filter(stays).count();
         if staying >= self.members(cx).replicas_to_ack()
             && self.leads()
             && let Kind::Primary(primary) = &mut self.kind
         {
-            primary.released.insert(replica, boot_ms + ms);
+            primary.released.insert(replica, now_ms + ms);
             cx.out.mark(Todo::SHARD | Todo::FAILOVER);
         }
     }
@@ -268,17 +268,17 @@ impl Role {
         let commit = self.shard.commit_offset();
         if self.shard.is_primary() {
             if commit.is_some_and(|commit| self.pacemaker.has_news(commit)) {
-                self.send_statuses(env.boot_ms, cx);
+                self.send_statuses(env.now_ms, cx);
             }
             return;
         }
         self.awaited.take_if(|&mut (offset, asked_ms)| {
-            commit >= Some(offset) || env.boot_ms - asked_ms >= ASK_AGAIN_MS
+            commit >= Some(offset) || env.now_ms - asked_ms >= ASK_AGAIN_MS
         });
         if let (None, Some(offset), Some(term)) = (self.awaited, awaited, self.shard.term()) {
-            self.awaited = Some((offset, env.boot_ms));
+            self.awaited = Some((offset, env.now_ms));
             self.pacemaker.request_reply(term.primary);
-            self.send_statuses(env.boot_ms, cx);
+            self.send_statuses(env.now_ms, cx);
         }
     }
 
@@ -287,7 +287,7 @@ impl Role {
         from: NodeIndex,
         mut status: Status<NodeId>,
         awaited: Option<u64>,
-        boot_ms: u64,
+        now_ms: u64,
         cx: &mut Context,
     ) {
         let (id, shard) = (cx.peers.nodes[from].id, cx.me().shard);
@@ -298,10 +298,10 @@ impl Role {
         cx.leaders.note_epoch(Epoch(epoch));
         if let Some(grant) = &mut status.grant {
             // No correct member grants a longer lease, because this node never asks for one.
-            grant.primary_until_ms = grant.primary_until_ms.min(boot_ms + LEASE_MS_MAX);
+            grant.primary_until_ms = grant.primary_until_ms.min(now_ms + LEASE_MS_MAX);
         }
-        self.shard.on_status(id, &status, boot_ms);
-        self.pacemaker.on_status(id, status, awaited, boot_ms);
+        self.shard.on_status(id, &status, now_ms);
+        self.pacemaker.on_status(id, status, awaited, now_ms);
         cx.out.mark(Todo::SHARD | Todo::FAILOVER);
     }
 
@@ -381,12 +381,12 @@ impl Role {
         if self.has_members() {
             self.note_departures(cx);
             if self.shard.is_primary() {
-                let wanted = self.members(cx).wanted_quorum(env.boot_ms);
+                let wanted = self.members(cx).wanted_quorum(env.now_ms);
                 self.shard.change_members(&wanted);
             }
         }
         self.announce_changes(env, cx);
-        self.send_statuses(env.boot_ms, cx);
+        self.send_statuses(env.now_ms, cx);
     }
 
     /// Finds the members that will never promise again. Such a member is foreign now, or has
@@ -438,12 +438,12 @@ impl Role {
         }
     }
 
-    fn send_statuses(&mut self, boot_ms: u64, cx: &mut Context) {
+    fn send_statuses(&mut self, now_ms: u64, cx: &mut Context) {
         let timing = cx.settings.timing();
         // A member that has restarted must not grant less than this primary already relies on.
-        self.lease_end_ms = self.lease_end_ms.max(boot_ms.saturating_add(timing.lease_ms));
-        let lease_ms = self.lease_end_ms - boot_ms;
-        let Some(status) = self.shard.status(boot_ms, lease_ms) else { return };
+        self.lease_end_ms = self.lease_end_ms.max(now_ms.saturating_add(timing.lease_ms));
+        let lease_ms = self.lease_end_ms - now_ms;
+        let Some(status) = self.shard.status(now_ms, lease_ms) else { return };
         let lists = &self.shard.saved().lists;
         let members = lists.electing().flat_map(|quorum| &quorum.members);
         let mut peers: BTreeSet<NodeIndex> =
@@ -456,8 +456,7 @@ impl Role {
         for peer in peers {
             let id = cx.peers.nodes[peer].id;
             if cx.peers.takes_messages(peer)
-                && let Some(wants_reply) =
-                    self.pacemaker.poll_transmit(id, &status, timing, boot_ms)
+                && let Some(wants_reply) = self.pacemaker.poll_transmit(id, &status, timing, now_ms)
             {
                 let message =
                     Message::Status { shard, status: status.clone(), wants_reply, awaited };
@@ -472,7 +471,7 @@ impl Role {
             self.pacemaker.rest();
             return None;
         }
-        let wanted = self.members(cx).wanted_quorum(env.boot_ms);
+        let wanted = self.members(cx).wanted_quorum(env.now_ms);
         let primary = cx.peers.nodes.my_primary();
         // The first members include replicas that still wait for their first snapshot.
         let has_mark = self.shard.position().is_some_and(|position| position.term.is_some());
@@ -482,7 +481,7 @@ impl Role {
             node.is_some_and(|node| node.is_primary() || !node.is(NodeFlags::NOFAILOVER))
         };
         // A primary whose address another node has taken may not be marked as failed yet.
-        let is_heard = self.members(cx).hears_primary(env.boot_ms);
+        let is_heard = self.members(cx).hears_primary(env.now_ms);
         let is_gone = |node: &Node| node.has_failed() || node.is(NodeFlags::NOADDR) && !is_heard;
         let mut pacemaker = std::mem::take(&mut self.pacemaker);
         let outlook = Outlook {
@@ -493,7 +492,7 @@ impl Role {
             has_left: &|id| self.members(cx).has_left(id),
             wanted: &wanted,
             timing: cx.settings.timing(),
-            now_ms: env.boot_ms,
+            now_ms: env.now_ms,
         };
         let demand = pacemaker.poll_election(&self.shard, &outlook);
         let obstacles = pacemaker.obstacles(&self.shard, &outlook, QUIET_MS);

@@ -76,7 +76,7 @@ pub struct Role {
     allowed_acks: Option<usize>,
     /// The offset whose commit this replica has asked for, and the time of the question.
     awaited: Option<(u64, u64)>,
-    /// The end of the longest lease that this node has asked for, on the clock for leases.
+    /// The end of the longest lease that this node has asked for.
     lease_end_ms: u64,
     announced: Announced,
 }
@@ -87,7 +87,7 @@ enum Kind {
         /// The deadline for replacing a primary that still works but has lost data.
         rescue_until_ms: u64,
         /// This replica asks for votes only after this time, because another replica of the same
-        /// primary is asking. In ms since the Unix epoch.
+        /// primary is asking.
         rival_until_ms: u64,
     },
     /// A primary that has won no election since its start, and so must not add to its log.
@@ -202,8 +202,8 @@ impl Role {
     }
 
     /// Whether this node is a primary whose keys lack no committed write.
-    pub fn has_lease(&self, boot_ms: u64) -> bool {
-        self.leads() && (!self.has_members() || self.shard.lease_until_ms() > boot_ms)
+    pub fn has_lease(&self, now_ms: u64) -> bool {
+        self.leads() && (!self.has_members() || self.shard.lease_until_ms() > now_ms)
     }
 
     /// The term in which this node [leads](Role::leads).
@@ -382,9 +382,9 @@ impl Role {
     }
 
     /// The periodic work.
-    pub(super) fn on_tick(&mut self, boot_ms: u64, cx: &mut Context) {
+    pub(super) fn on_tick(&mut self, now_ms: u64, cx: &mut Context) {
         if let Kind::Primary(primary) = &mut self.kind {
-            primary.released.retain(|_, until_ms| boot_ms < *until_ms);
+            primary.released.retain(|_, until_ms| now_ms < *until_ms);
         }
         let is_due = cx.peers.ticks().is_multiple_of(VOTERS_TICKS) && !self.announced.lacks_voter;
         if is_due && self.electorate(cx).lacks_voter() {

@@ -70,8 +70,8 @@ impl Router<'_> {
             place(node, reader),
             node.flags.describe(),
             primary.map_or("-", |primary| primary.id.as_str()),
-            node.ping_sent_ms,
-            node.pong_received_ms,
+            self.nodes.skew.to_unix_ms(node.ping_sent_ms),
+            self.nodes.skew.to_unix_ms(node.pong_received_ms),
             if connected { "connected" } else { "disconnected" },
         );
         let ranges = self.routing.slots().owned_by(index).map(|s| s.ranges()).unwrap_or_default();

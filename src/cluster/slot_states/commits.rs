@@ -62,12 +62,12 @@ impl Commits {
     }
 
     /// Returns the entries that are now committed, in order.
-    pub(super) fn advance(&mut self, progress: LogProgress, boot_ms: u64) -> Vec<SlotEntry> {
+    pub(super) fn advance(&mut self, progress: LogProgress, now_ms: u64) -> Vec<SlotEntry> {
         let new = self.uncommitted.iter_mut().rev().take_while(|logged| logged.end.is_none());
-        new.for_each(|logged| logged.end = Some((progress.end, boot_ms)));
+        new.for_each(|logged| logged.end = Some((progress.end, now_ms)));
         let mut committed = Vec::new();
         while let Some(&Logged { end: Some((offset, logged_ms)), .. }) = self.uncommitted.front() {
-            let is_late = !progress.has_members && boot_ms - logged_ms >= REPLICA_WAIT_MS;
+            let is_late = !progress.has_members && now_ms - logged_ms >= REPLICA_WAIT_MS;
             if progress.replicated < offset && !is_late {
                 break;
             }

@@ -118,17 +118,17 @@ impl SlotStates {
     /// The other shards that may have a copy of a slot. A failover group has none.
     pub(crate) fn peer_shards(
         &self,
-        boot_ms: u64,
+        now_ms: u64,
         leaders: &Leaders,
         nodes: &Nodes,
     ) -> BTreeMap<ShardId, Peer> {
         let peer = |(shard, primary): (ShardId, NodeIndex)| {
             let node = &nodes[primary];
-            let is_starting = self.asked(shard).is_some_and(|it| boot_ms < it.starting_until_ms);
+            let is_starting = self.asked(shard).is_some_and(|it| now_ms < it.starting_until_ms);
             let peer = match node.as_claimant() {
                 Some(claimant) => claimant,
                 _ if node.is(NodeFlags::FAILING) => Peer::Unavailable,
-                _ if self.unanswered_ms(shard, boot_ms) < ANSWER_MS => Peer::Working,
+                _ if self.unanswered_ms(shard, now_ms) < ANSWER_MS => Peer::Working,
                 _ if is_starting => Peer::Starting,
                 _ => Peer::Unavailable,
             };

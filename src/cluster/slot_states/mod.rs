@@ -114,7 +114,7 @@ struct Primary {
 }
 
 struct Asked {
-    /// The time of the first question, on the clock for leases.
+    /// The time of the first question.
     since_ms: u64,
     /// Until when the primary counts as starting. `u64::MAX` while it loads its data files.
     starting_until_ms: u64,
@@ -215,8 +215,8 @@ impl SlotStates {
     }
 
     /// How long a shard has owed an answer. 0 if it owes none.
-    pub(super) fn unanswered_ms(&self, shard: ShardId, boot_ms: u64) -> u64 {
-        self.asked(shard).map_or(0, |asked| boot_ms - asked.since_ms)
+    pub(super) fn unanswered_ms(&self, shard: ShardId, now_ms: u64) -> u64 {
+        self.asked(shard).map_or(0, |asked| now_ms - asked.since_ms)
     }
 
     /// Whether the map has each version that this node has written for `slots`.
@@ -350,9 +350,9 @@ impl SlotStates {
     }
 
     /// Commits the entries that have come far enough.
-    pub(super) fn note_progress(&mut self, progress: LogProgress, boot_ms: u64) {
+    pub(super) fn note_progress(&mut self, progress: LogProgress, now_ms: u64) {
         let Some(primary) = &mut self.primary else { return };
-        for entry in primary.commits.advance(progress, boot_ms) {
+        for entry in primary.commits.advance(progress, now_ms) {
             self.change(|map| map.on_commit(&entry));
         }
     }
@@ -511,11 +511,7 @@ impl SlotStates {
     }
 
     /// Applies the rules that are due. Returns the questions to send.
-    pub(super) fn advance(
-        &mut self,
-        boot_ms: u64,
-        cx: &Context<'_, ShardId>,
-    ) -> Questions<ShardId> {
+    pub(super) fn advance(&mut self, now_ms: u64, cx: &Context<'_, ShardId>) -> Questions<ShardId> {
         let compared_epoch = cx.knows_foreign_node.then_some(cx.config_epoch);
         let Some(primary) = &mut self.primary else {
             let due = take(&mut self.due);
@@ -536,7 +532,7 @@ impl SlotStates {
         }
         for (&shard, message) in &questions {
             primary.asking.set_all(&message.body.select(|_| true));
-            primary.asked.entry(shard).or_insert(Asked { since_ms: boot_ms, starting_until_ms: 0 });
+            primary.asked.entry(shard).or_insert(Asked { since_ms: now_ms, starting_until_ms: 0 });
         }
         questions
     }
@@ -594,9 +590,9 @@ impl SlotStates {
     }
 
     /// No packet of the asked primary of `shard` has arrived yet, so it may still be starting.
-    pub(super) fn note_unheard(&mut self, shard: ShardId, boot_ms: u64) {
+    pub(super) fn note_unheard(&mut self, shard: ShardId, now_ms: u64) {
         if let Some(asked) = self.primary.as_mut().and_then(|it| it.asked.get_mut(&shard)) {
-            asked.starting_until_ms = boot_ms + ANSWER_MS;
+            asked.starting_until_ms = now_ms + ANSWER_MS;
         }
     }
 
@@ -605,7 +601,7 @@ impl SlotStates {
         from: ShardId,
         answers: &Message<ShardId, Answer<ShardId>>,
         is_loading: bool,
-        boot_ms: u64,
+        now_ms: u64,
     ) {
         self.change(|map| map.on_answers(from, answers));
         let Some(primary) = &mut self.primary else { return };
@@ -613,7 +609,7 @@ impl SlotStates {
             self.due.set_all(&answers.body.select(|_| true));
             primary.asked.remove(&from);
         } else if let Some(asked) = primary.asked.get_mut(&from) {
-            let after_load_ms = asked.starting_until_ms.min(boot_ms + ANSWER_MS);
+            let after_load_ms = asked.starting_until_ms.min(now_ms + ANSWER_MS);
             asked.starting_until_ms = if is_loading { u64::MAX } else { after_load_ms };
         }
     }

@@ -33,7 +33,7 @@ impl SlotKeys for NoKeys {
 /// The data for an event at this time after the start. A replica has a complete copy.
 pub(crate) fn after(time_ms: u64) -> Env<'static> {
     let copied = Copied { offset: 1, age_ms: Some(0), log_end: Some(1), ..Copied::default() };
-    Env { now_ms: START_MS + time_ms, boot_ms: time_ms, keys: &NoKeys, copied }
+    Env { now_ms: START_MS + time_ms, keys: &NoKeys, copied }
 }
 
 impl Cluster {

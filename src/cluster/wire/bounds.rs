@@ -7,10 +7,10 @@ use crate::cluster::SlotSet;
 use crate::cluster::wire::{Body, Header};
 
 /// Checks the numbers and the slots of a packet. The text of a message is checked when it is read.
-pub fn bounds_of(header: &Header, body: &Body<'_>, is_group: bool, now_ms: u64) -> Option<Bounds> {
+pub fn bounds_of(header: &Header, body: &Body<'_>, is_group: bool, unix_ms: u64) -> Option<Bounds> {
     // The primary of a failover group owns all slots.
     let is_possible_claim = |slots: &SlotSet| !is_group || slots.is_empty() || slots.len() == SLOTS;
-    let mut bounds = Bounds::at(now_ms);
+    let mut bounds = Bounds::at(unix_ms);
     bounds.epoch(header.current_epoch.0)?;
     bounds.epoch(header.config_epoch.0)?;
     bounds.epoch(header.extra.map_or(0, |extra| extra.term_epoch))?;

@@ -48,7 +48,7 @@ impl Node {
         static TABLE: LazyLock<Table> =
             LazyLock::new(|| Table::new(&[FAMILIES, &[WAITLEN]].concat()));
         let table = &*TABLE;
-        let now = Now { unix_us: START_MS * 1000 };
+        let now = Now::at(START_MS * 1000);
         Node { core: Core::new(Config::default(), table.full_names(), now), table, now }
     }
 
@@ -120,7 +120,7 @@ fn a_client_that_blocks_again_keeps_its_deadline_and_queues_last() {
     node.send(choosy, "WAITLEN k 3 0.5");
     node.send(modest, "BLPOP k 0");
     node.send(patient, "BLPOP k 0");
-    node.now = Now { unix_us: (START_MS + 400) * 1000 };
+    node.now = Now::at((START_MS + 400) * 1000);
     node.send(pusher, "RPUSH k a");
     assert!(node.waits(choosy) && !node.waits(modest) && node.waits(patient));
     // `patient` is first in the queue now. It leaves two elements, too few for `choosy`.

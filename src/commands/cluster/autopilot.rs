@@ -75,7 +75,7 @@ pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
             reply.array(autopilot.events().len());
             for event in autopilot.events() {
                 reply.array(2);
-                reply.int(event.at_ms as i64);
+                reply.int(ctx.unit.now.skew().to_unix_ms(event.at_ms) as i64);
                 reply.bulk(event.text.as_bytes());
             }
             Ok(())
@@ -180,7 +180,7 @@ fn view(ctx: &mut Context<'_>, needs_usage: bool) -> Result<Option<Picture>, Err
     if !ctx.may_block() {
         return Err(Error::err("This command asks other nodes, so it cannot be in a transaction"));
     }
-    let picture = apply(ctx, |it, _, env| it.request_view(needs_usage, env.boot_ms))?;
+    let picture = apply(ctx, |it, _, env| it.request_view(needs_usage, env.now_ms))?;
     if picture.is_none() {
         ctx.block_on_shard(Awaited::View, Deadline::At(ctx.now_ms() + VIEW_PATIENCE_MS));
     }

@@ -165,11 +165,11 @@ pub fn cluster_links(ctx: &mut Context<'_>) -> Result<(), Error> {
     });
     let ends: Vec<_> = ends.collect();
     reply.array(ends.len());
-    ends.into_iter().for_each(|(node, link)| reply_link(node, link, reply));
+    ends.into_iter().for_each(|(node, link)| reply_link(node, link, cluster, reply));
     Ok(())
 }
 
-fn reply_link(node: &Node, link: &Link, reply: &mut Reply) {
+fn reply_link(node: &Node, link: &Link, cluster: &Cluster, reply: &mut Reply) {
     let events: &[u8] = match link {
         link if !link.connected => b"",
         link if link.queued_bytes > 0 => b"rw",
@@ -181,7 +181,7 @@ fn reply_link(node: &Node, link: &Link, reply: &mut Reply) {
     reply.bulk(b"node");
     reply.bulk(node.id.as_bytes());
     reply.bulk(b"create-time");
-    reply.int(link.created_ms as i64);
+    reply.int(cluster.unix_ms(link.created_ms) as i64);
     reply.bulk(b"events");
     reply.bulk(events);
     reply.bulk(b"send-buffer-allocated");

@@ -9,6 +9,7 @@ use crate::cluster::{Cluster, Import, MigrationId, NodeId, NodeIndex, SlotSet, s
 use crate::core::Core;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::{Context, Cursor};
+use crate::io::clock::Now;
 use crate::keyspace::Slot;
 use crate::migration::slots::{Facts, Job, Operation, Outcome, check_start};
 use crate::resp::{Error, Reply};
@@ -120,6 +121,7 @@ pub fn cluster_cancelslotmigrations(ctx: &mut Context<'_>) -> Result<(), Error> 
 pub fn cluster_getslotmigrations(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
     let (core, now_ms, reply) = (&*ctx.core, ctx.now_ms(), &mut ctx.client.reply);
+    let skew = core.now.skew();
     reply.array(core.migration.slots.jobs().count());
     for job @ Job { facts, .. } in core.migration.slots.jobs() {
         let operation = if job.operation() == Operation::Export { "EXPORT" } else { "IMPORT" };
@@ -129,9 +131,9 @@ pub fn cluster_getslotmigrations(ctx: &mut Context<'_>) -> Result<(), Error> {
             ("slot_ranges", Text(&facts.slots.to_string())),
             ("target_node", Text(facts.target.as_str())),
             ("source_node", Text(facts.source.as_str())),
-            ("create_time", Number(facts.created_ms / 1000)),
-            ("last_update_time", Number(facts.updated_ms / 1000)),
-            ("last_ack_time", Number(facts.heard_ms / 1000)),
+            ("create_time", Number(skew.to_unix_ms(facts.created_ms) / 1000)),
+            ("last_update_time", Number(skew.to_unix_ms(facts.updated_ms) / 1000)),
+            ("last_ack_time", Number(skew.to_unix_ms(facts.heard_ms) / 1000)),
             ("state", Text(job.state_name())),
             ("message", Text(job.message())),
             // No process is forked, so no page is copied.
@@ -191,9 +193,9 @@ pub fn cluster_migration(ctx: &mut Context<'_>) -> Result<(), Error> {
         ctx.client.reply.int(count as i64);
         return Ok(());
     }
-    let (now_ms, jobs) = (ctx.now_ms(), ctx.core.migration.slots.jobs().filter(|it| is_chosen(it)));
+    let (now, jobs) = (ctx.unit.now, ctx.core.migration.slots.jobs().filter(|it| is_chosen(it)));
     ctx.client.reply.array(jobs.clone().count());
-    jobs.for_each(|job| reply_status(&mut ctx.client.reply, job, now_ms));
+    jobs.for_each(|job| reply_status(&mut ctx.client.reply, job, now));
     Ok(())
 }
 
@@ -226,8 +228,8 @@ fn import(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn reply_status(reply: &mut Reply, job: &Job, now_ms: u64) {
-    let facts = &job.facts;
+fn reply_status(reply: &mut Reply, job: &Job, now: Now) {
+    let (facts, now_ms, skew) = (&job.facts, now.ms(), now.skew());
     let state = match job.outcome() {
         Some(Outcome::Success) => "completed",
         Some(Outcome::Cancelled) => "canceled",
@@ -243,9 +245,9 @@ fn reply_status(reply: &mut Reply, job: &Job, now_ms: u64) {
         ("state", Text(state)),
         ("last_error", Text(job.outcome().map_or("", |_| job.message()))),
         ("retries", Number(0)),
-        ("create_time", Number(facts.created_ms)),
-        ("start_time", Number(facts.started_ms)),
-        ("end_time", Number(job.outcome().map_or(0, |_| facts.updated_ms))),
+        ("create_time", Number(skew.to_unix_ms(facts.created_ms))),
+        ("start_time", Number(skew.to_unix_ms(facts.started_ms))),
+        ("end_time", Number(job.outcome().map_or(0, |_| skew.to_unix_ms(facts.updated_ms)))),
         ("write_pause_ms", Number(facts.pause_ms)),
     ];
     reply_job(reply, &fields, job, now_ms);

@@ -160,7 +160,7 @@ mod tests {
     /// The expected digests come from Redis 7.2 with the same data.
     #[test]
     fn digests_equal_the_digests_of_redis() {
-        let mut core = Core::new(Config::default(), Vec::new(), Now { unix_us: 1 });
+        let mut core = Core::new(Config::default(), Vec::new(), Now::at(1));
         assert_eq!(hex(of_all(&core)), "0".repeat(40));
         set(&mut core, 0, b"foo", b"bar", Expiry::None);
         set(&mut core, 0, b"n", b"123", Expiry::None);

@@ -86,7 +86,7 @@ pub(super) fn report(core: &Core) -> String {
     let mut report = String::new();
     let mut advice = Vec::new();
     for (index, series) in core.stats.latency.iter().enumerate() {
-        let seen = series.analyze(core.now.seconds());
+        let seen = series.analyze(core.now.unix_s());
         if index == 0 {
             report.push_str(INTRODUCTION);
         }
@@ -158,7 +158,7 @@ mod tests {
 
     fn core(threshold: &str) -> Core {
         let config = Config::default().set("latency-monitor-threshold", threshold).unwrap();
-        Core::new(config, Vec::new(), Now { unix_us: 1_000_000_000_000 })
+        Core::new(config, Vec::new(), Now::at(1_000_000_000_000))
     }
 
     #[test]

@@ -191,7 +191,7 @@ impl Source {
     }
 }
 
-const NOW: Now = Now { unix_us: 1_000_000_000_000 };
+const NOW: Now = Now::at(1_000_000_000_000);
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 fn world() -> Shared {

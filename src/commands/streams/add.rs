@@ -292,7 +292,7 @@ impl<'a> Addition<'a> {
 /// …]
 pub(in crate::commands) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
     let addition = Addition::parse(ctx)?;
-    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.now_ms());
+    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.unix_ms());
     let (limits, window) = (of_streams(ctx.core), idempotency_window(ctx.core));
     let (setting, parts) =
         (Setting { limits, window, now_ms }, ctx.args.iter_from(addition.first_field));

@@ -147,7 +147,7 @@ impl Options {
 /// XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]
 pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, now) = (ctx.key(1), ctx.client.db, ctx.now_ms() as i64);
+    let (key, db, now) = (ctx.key(1), ctx.client.db, ctx.unix_ms() as i64);
     check_group(ctx, &key)?;
     let min_idle = parse_i64(ctx.args.at(4))
         .map_err(|_| Error::err("Invalid min-idle-time argument for XCLAIM"))?;
@@ -244,7 +244,7 @@ impl Search {
 
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
 pub(in crate::commands) fn xautoclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, db, now) = (ctx.key(1), ctx.client.db, ctx.now_ms() as i64);
+    let (key, db, now) = (ctx.key(1), ctx.client.db, ctx.unix_ms() as i64);
     // As in Redis, an invalid argument is reported before a missing group.
     let found = check_group(ctx, &key);
     let search = Search::parse(ctx)?;

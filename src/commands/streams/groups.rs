@@ -155,7 +155,7 @@ pub(in crate::commands) fn xgroup_destroy(ctx: &mut Context<'_>) -> Result<(), E
 
 /// XGROUP CREATECONSUMER key group consumer
 pub(in crate::commands) fn xgroup_createconsumer(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, name, now) = (ctx.key(2), ctx.args.at(4), ctx.now_ms() as i64);
+    let (key, name, now) = (ctx.key(2), ctx.args.at(4), ctx.unix_ms() as i64);
     let created = existing_group(ctx, &key)?.create_consumer(name, now).is_some();
     ctx.client.reply.int(created.into());
     if created {

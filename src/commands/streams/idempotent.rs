@@ -118,7 +118,7 @@ pub(in crate::commands) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Erro
     if message.idempotent_id.is_empty() {
         return Err(Error::err("idempotent ID must be non-empty"));
     }
-    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.now_ms());
+    let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.unix_ms());
     let (configured, is_from_log) = (idempotency_window(ctx.core), ctx.client.replays());
     let keyspace = &mut ctx.core.keyspace;
     let record = keyspace.lookup_write(db, &key).ok_or(Error::NoSuchKey)?;

@@ -46,7 +46,7 @@ fn bytes_field(reply: &mut Reply, name: &str, bytes: &[u8]) {
 
 /// XINFO CONSUMERS key group
 pub(in crate::commands) fn xinfo_consumers(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let (key, name, now) = (ctx.key(2), ctx.args.at(3), ctx.now_ms() as i64);
+    let (key, name, now) = (ctx.key(2), ctx.args.at(3), ctx.unix_ms() as i64);
     let (stream, reply) = existing(ctx, &key)?;
     let group = stream.group(name).ok_or_else(|| no_group(name, &key))?;
     reply.array(group.consumers_len());

@@ -112,7 +112,7 @@ fn reply_summary(reply: &mut Reply, group: &Group) {
 /// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
 pub(in crate::commands) fn xpending(ctx: &mut Context<'_>) -> Result<(), Error> {
     let selection = Selection::parse(ctx)?;
-    let (key, name, now) = (ctx.key(1), ctx.args.at(2), ctx.now_ms() as i64);
+    let (key, name, now) = (ctx.key(1), ctx.args.at(2), ctx.unix_ms() as i64);
     let group = match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {
         Some(record) => stream_of(record)?.group(name),
         None => None,

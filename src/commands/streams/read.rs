@@ -306,7 +306,7 @@ fn deliver(
     count: usize,
     answer: &mut Answer,
 ) -> Result<(), Error> {
-    let (db, now) = (ctx.client.db, ctx.now_ms() as i64);
+    let (db, now) = (ctx.client.db, ctx.unix_ms() as i64);
     if ctx.core.keyspace.lookup_read(db, key).is_none() {
         return Ok(());
     }

@@ -109,7 +109,7 @@ pub(super) fn persistence(core: &Core, _: &Totals, fields: &mut Fields) {
     let save = if core.snapshots.is_saving() { core.snapshots.progress() } else { None };
     fields.add("rdb_changes_since_last_save", core.keyspace.dirty);
     fields.add("rdb_bgsave_in_progress", save.is_some());
-    fields.add("rdb_last_save_time", snapshots.last_save_s);
+    fields.add("rdb_last_save_time", snapshots.last_save.unix_s());
     fields.add("rdb_last_bgsave_status", Value::ok_or_err(!snapshots.has_failed));
     fields.add("rdb_last_bgsave_time_sec", seconds_or_none(snapshots.last_seconds));
     let current = save.map(|saving| core.now.seconds().saturating_sub(saving.started_s));
@@ -187,7 +187,7 @@ fn loading(core: &Core, figures: &LoadProgress, fields: &mut Fields) {
         0 => 1,
         elapsed_s => elapsed_s * total_bytes.saturating_sub(loaded_bytes) / (loaded_bytes + 1),
     };
-    fields.add("loading_start_time", started_s);
+    fields.add("loading_start_time", core.now.skew().to_unix_ms(started_s * 1000) / 1000);
     fields.add("loading_total_bytes", total_bytes);
     fields.add("loading_rdb_used_mem", file_used_memory);
     fields.add("loading_loaded_bytes", loaded_bytes);

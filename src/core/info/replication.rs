@@ -64,5 +64,5 @@ fn shard(cluster: &Cluster, fields: &mut Fields) {
     fields.add("shard_replicas_to_ack", members.current.wanted_acks);
     fields.add("shard_data_complete", shard.is_complete());
     fields
-        .add("shard_lease", cluster.role.has_members() && cluster.role.has_lease(clock::boot_ms()));
+        .add("shard_lease", cluster.role.has_members() && cluster.role.has_lease(clock::now_ms()));
 }

@@ -16,7 +16,7 @@ use crate::observe::fields::Value::{Decimal, Status};
 
 pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     let (facts, identity) = (&core.stats.system.facts, &core.identity);
-    let uptime = core.now.unix_us.saturating_sub(identity.started_us) / 1_000_000;
+    let uptime = core.now.ms().saturating_sub(identity.started.ms()) / 1000;
     fields.add("redis_version", core.config.redis_version.to_string());
     fields.add("server_name", "redis-rust");
     fields.add("redis_rust_version", version::VERSION);
@@ -44,7 +44,7 @@ pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("hz", core.hz());
     fields.add("configured_hz", core.config.hz);
     fields.add("clients_hz", core.hz());
-    fields.add("lru_clock", core.now.seconds() & 0xff_ffff);
+    fields.add("lru_clock", core.now.unix_s() & 0xff_ffff);
     fields.add("executable", identity.executable.as_str());
     let file = core.config.startup.config_file.as_deref();
     fields.add("config_file", file.map(|f| f.display().to_string()).unwrap_or_default());
@@ -122,7 +122,7 @@ pub(super) fn tls(core: &Core, _: &Totals, fields: &mut Fields) {
         let (serial, until_s) =
             validity.as_ref().map_or(("none", 0), |it| (it.serial.as_str(), it.until_s));
         fields.add(format!("tls_{name}_cert_serial"), serial);
-        let left_s = until_s.saturating_sub(core.now.seconds());
+        let left_s = until_s.saturating_sub(core.now.unix_s());
         fields.add(format!("tls_{name}_cert_expires_in_seconds"), left_s);
     }
 }

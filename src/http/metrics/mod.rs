@@ -35,7 +35,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     let fields = core.recent_info(Sections::all() - Sections::ERRORSTATS - Sections::LATENCYSTATS);
     let mut sheet = Sheet::new(is_openmetrics);
     sheet.single("up", Kind::Gauge, "Whether the node answers", 1);
-    let started_s = core.identity.started_us / 1_000_000;
+    let started_s = core.identity.started.unix_s();
     sheet.single("start_time_seconds", Kind::Gauge, "When the node was started", started_s);
     plain_fields(&fields, &mut sheet);
     if let Some(cluster) = core.cluster.as_deref()

@@ -45,13 +45,13 @@ impl Bandwidth {
     pub(super) fn refill(&mut self, env: &Env<'_>) {
         let rate = env.config.cluster_slot_migration_max_bandwidth;
         let earned = |ms: u64| (rate.saturating_mul(ms) / 1000) as i64;
-        let earned_now = earned(env.boot_ms - self.refilled_ms);
+        let earned_now = earned(env.now.ms() - self.refilled_ms);
         if rate == 0 {
             self.credit_bytes = i64::MAX;
         } else if earned_now > 0 {
             self.credit_bytes = self.credit_bytes.saturating_add(earned_now);
             self.credit_bytes = self.credit_bytes.min(earned(BURST_MS).max(1));
-            self.refilled_ms = env.boot_ms;
+            self.refilled_ms = env.now.ms();
         }
     }
 }
@@ -170,7 +170,7 @@ impl SlotMigrations {
             (State::Export(export), Some(client)) if job.facts.id == id => {
                 // Valkey takes the snapshot only after an ACK.
                 env.tell(client, &[b"ACK"]);
-                **export = Export::Open(Link::new(client, env.boot_ms));
+                **export = Export::Open(Link::new(client, env.now.ms()));
                 Flow::Continue(())
             }
             (State::Export(_), None) if job.facts.id == id => fail(LOST),
@@ -446,9 +446,9 @@ impl Link {
             self.pause_if_caught_up(facts, unsent_bytes, env);
         }
         // A command of the snapshot may be half sent. The snapshot itself is a sign of life.
-        let is_due = env.boot_ms - self.heartbeat_ms >= HEARTBEAT_MS;
+        let is_due = env.now.ms() - self.heartbeat_ms >= HEARTBEAT_MS;
         if is_due && !matches!(self.stage, Stage::Snapshotting { .. }) {
-            self.heartbeat_ms = env.boot_ms;
+            self.heartbeat_ms = env.now.ms();
             env.tell(self.client, &[b"ACK"]);
         }
         bandwidth.credit_bytes -= (facts.bytes - sent_bytes) as i64;
@@ -588,8 +588,8 @@ impl Link {
                 facts.id
             );
             let limit_ms = config.cluster_slot_migration_write_pause_timeout;
-            let until_ms = env.boot_ms + limit_ms.min(2 * config.cluster_manual_failover_timeout);
-            self.stage = Stage::Paused { since_ms: env.boot_ms, until_ms, is_granted: false };
+            let until_ms = env.now.ms() + limit_ms.min(2 * config.cluster_manual_failover_timeout);
+            self.stage = Stage::Paused { since_ms: env.now.ms(), until_ms, is_granted: false };
             env.tell(self.client, &[b"PAUSED"]);
         } else if !is_near && self.asked_bytes == self.confirmed_bytes {
             self.asked_bytes = facts.bytes;
@@ -601,12 +601,12 @@ impl Link {
         let Stage::Paused { since_ms, until_ms, is_granted } = self.stage else {
             unreachable!("writes are paused");
         };
-        facts.pause_ms = env.boot_ms - since_ms;
+        facts.pause_ms = env.now.ms() - since_ms;
         // Valkey closes the connection when it takes the slots.
         if !(is_granted && env.cluster.nodes().knows_no_gives(&facts.target)) {
             self.check(facts, env)?;
         }
-        match env.boot_ms >= until_ms || self.waiting_bytes() > 0 {
+        match env.now.ms() >= until_ms || self.waiting_bytes() > 0 {
             true if is_granted => fail("Unpaused before migration completed"),
             true => fail("Timed out before streaming completed"),
             false => Flow::Continue(()),
@@ -655,7 +655,7 @@ impl Link {
 
     fn grant(&mut self, facts: &Facts, env: &mut Env<'_>) {
         if let Stage::Paused { until_ms, is_granted, .. } = &mut self.stage {
-            (*until_ms, *is_granted) = ((*until_ms).max(env.boot_ms + GRANT_MS), true);
+            (*until_ms, *is_granted) = ((*until_ms).max(env.now.ms() + GRANT_MS), true);
         }
         if env.cluster.nodes().knows_no_gives(&facts.target) {
             env.tell(self.client, &[b"FAILOVER-GRANTED"]);

@@ -91,7 +91,7 @@ impl SlotMigrations {
         client: ClientId,
         env: &mut Env<'_>,
     ) {
-        let (stage, heartbeat_ms) = (Stage::Clearing, env.boot_ms);
+        let (stage, heartbeat_ms) = (Stage::Clearing, env.now.ms());
         let state = State::Import(Import::Open(Link {
             client,
             stage,
@@ -137,7 +137,7 @@ impl SlotMigrations {
         // The source only sees that its connection ends, so the planner needs the reason from here.
         if self.running.iter().any(has_client) {
             let reason = format!("Node {} cannot take slots: {reason}", env.cluster.me().id);
-            self.failure = Some((reason, env.boot_ms));
+            self.failure = Some((reason, env.now.ms()));
         }
         self.fail(has_client, reason, env);
     }
@@ -278,17 +278,17 @@ impl Link {
                 self.stage = Stage::Complete;
             }
             Stage::Complete if env.cluster.slots().owns(env.cluster.myself(), &facts.slots) => {
-                self.stage = Stage::AwaitsGive(env.boot_ms);
+                self.stage = Stage::AwaitsGive(env.now.ms());
             }
-            Stage::AwaitsGive(since_ms) if env.boot_ms - since_ms > GIVE_MS => return fail(LOST),
+            Stage::AwaitsGive(since_ms) if env.now.ms() - since_ms > GIVE_MS => return fail(LOST),
             _ => {}
         }
-        if env.boot_ms - self.heartbeat_ms >= HEARTBEAT_MS {
-            self.heartbeat_ms = env.boot_ms;
+        if env.now.ms() - self.heartbeat_ms >= HEARTBEAT_MS {
+            self.heartbeat_ms = env.now.ms();
             env.tell(self.client, &[b"ACK"]);
         }
-        if env.boot_ms - self.counted_ms >= COUNT_MS {
-            (self.counted_ms, facts.keys) = (env.boot_ms, facts.count_keys(env));
+        if env.now.ms() - self.counted_ms >= COUNT_MS {
+            (self.counted_ms, facts.keys) = (env.now.ms(), facts.count_keys(env));
         }
         Flow::Continue(())
     }

@@ -19,7 +19,7 @@ pub enum Outcome {
     Failed(String),
 }
 
-/// What a job keeps after its end. Times are milliseconds since the Unix epoch.
+/// What a job keeps after its end.
 #[derive(Debug)]
 pub struct Facts {
     pub id: MigrationId,
@@ -43,8 +43,6 @@ pub struct Facts {
     pub started_ms: u64,
     /// For how long the source has paused writes.
     pub pause_ms: u64,
-    /// [`Facts::heard_ms`] on the clock for timeouts.
-    pub(super) heard_boot_ms: u64,
     /// The value of `Keyspace::flushes` at the start.
     pub(super) flushes: u64,
 }
@@ -66,13 +64,12 @@ impl Facts {
             keys_total: 0,
             started_ms: now_ms,
             pause_ms: 0,
-            heard_boot_ms: env.boot_ms,
             flushes: env.keyspace.flushes(),
         }
     }
 
     pub(super) fn note_heard(&mut self, env: &Env<'_>) {
-        (self.heard_ms, self.heard_boot_ms) = (env.now.ms(), env.boot_ms);
+        self.heard_ms = env.now.ms();
     }
 
     /// Fails the migration after a flush, or if the other node was silent for `repl-timeout`.
@@ -80,7 +77,7 @@ impl Facts {
         if env.keyspace.flushes() != self.flushes {
             return fail("Data was flushed");
         }
-        if env.boot_ms - self.heard_boot_ms > u64::from(env.config.repl_timeout) * 1000 {
+        if env.now.ms() - self.heard_ms > u64::from(env.config.repl_timeout) * 1000 {
             return fail("Timed out after too long with no interaction");
         }
         Flow::Continue(())

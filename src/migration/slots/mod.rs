@@ -71,8 +71,6 @@ const RETRY_MS: u64 = 2000;
 pub struct Env<'a> {
     pub config: &'a Config,
     pub now: Now,
-    /// The clock for timeouts (`io::clock::boot_ms`).
-    pub boot_ms: u64,
     pub cluster: &'a mut Cluster,
     pub copied: Copied,
     pub keyspace: &'a mut Keyspace,
@@ -108,8 +106,8 @@ pub enum Action {
 
 impl Env<'_> {
     fn cluster_and_env(&mut self) -> (&mut Cluster, cluster::Env<'_>) {
-        let (now_ms, boot_ms, copied) = (self.now.ms(), self.boot_ms, self.copied);
-        (self.cluster, cluster::Env { now_ms, boot_ms, keys: self.keyspace, copied })
+        let (now_ms, copied) = (self.now.ms(), self.copied);
+        (self.cluster, cluster::Env { now_ms, keys: self.keyspace, copied })
     }
 
     fn may_move_slots(&mut self) -> bool {
@@ -173,8 +171,8 @@ impl SlotMigrations {
     }
 
     /// Why work for the planner has just failed. The planner does not try again meanwhile.
-    pub fn recent_failure(&self, boot_ms: u64) -> Option<&str> {
-        self.failure.as_ref().filter(|it| boot_ms - it.1 < RETRY_MS).map(|(reason, _)| &**reason)
+    pub fn recent_failure(&self, now_ms: u64) -> Option<&str> {
+        self.failure.as_ref().filter(|it| now_ms - it.1 < RETRY_MS).map(|(reason, _)| &**reason)
     }
 
     /// The running job of this kind that has one of these slots.
@@ -244,7 +242,7 @@ impl SlotMigrations {
         }
         if let (Outcome::Failed(reason), true) = (&outcome, job.facts.is_planned) {
             let reason = format!("Slots cannot move to node {}: {reason}", job.facts.target);
-            self.failure = Some((reason, env.boot_ms));
+            self.failure = Some((reason, env.now.ms()));
         }
         job.state = State::Ended(job.operation(), outcome);
         self.ended.push_front(job);

@@ -32,7 +32,7 @@ impl SlotMigrations {
         if self.is_idle() {
             let mut connection = connect(&env.cluster.me().address, env);
             let login = login(env);
-            let awaited = (login.is_some().into(), env.boot_ms);
+            let awaited = (login.is_some().into(), env.now.ms());
             connection.output().extend(login.unwrap_or_default());
             self.remainder =
                 Some(Remainder { slot, target, connection, awaited, is_stopped: false });
@@ -53,7 +53,7 @@ impl SlotMigrations {
             Ok(false) => {}
             Err(error) => {
                 let reason = format!("Slot {} cannot be completed: {error}", remainder.slot.0);
-                self.failure = Some((reason, env.boot_ms));
+                self.failure = Some((reason, env.now.ms()));
             }
         }
         self.remainder = None;
@@ -71,7 +71,7 @@ impl Remainder {
             match self.connection.next_line()? {
                 Some([b'+', ..]) => self.awaited.0 -= 1,
                 Some(line) => return Err(io::Error::other(String::from_utf8_lossy(line))),
-                None if env.boot_ms - self.awaited.1 > PATIENCE_MS => {
+                None if env.now.ms() - self.awaited.1 > PATIENCE_MS => {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
                 None if traffic.is_none() => return Ok(true),
@@ -109,7 +109,7 @@ impl Remainder {
             .extend(keyspace.iter_slot(db, self.slot).take(BATCH_KEYS).map(|record| record.key()));
         self.connection.request(&[b"SELECT", number.as_bytes()]);
         self.connection.request(&request);
-        self.awaited = (2, env.boot_ms);
+        self.awaited = (2, env.now.ms());
         true
     }
 }

@@ -111,7 +111,7 @@ impl Fixture {
 
     /// The wall clock of a node.
     fn now_ms(&self, at: HostId) -> u64 {
-        simulated::inside(self.simulation.process(at).0, clock::unix_ms)
+        simulated::inside(self.simulation.process(at).0, clock::now_ms)
     }
 
     // ---- commands
@@ -159,7 +159,7 @@ impl Fixture {
     fn with<R>(&mut self, at: HostId, event: impl FnOnce(&mut Cluster, Env<'_>) -> R) -> R {
         self.simulation.inside(at, |node| {
             let (core, bus) = node.core_and_bus();
-            core.set_now(Now { unix_us: clock::unix_us() });
+            core.set_now(Now::read());
             let (cluster, env) = core.cluster_and_env().unwrap();
             let result = event(cluster, env);
             bus.before_sleep(core);

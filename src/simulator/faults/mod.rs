@@ -120,10 +120,6 @@ impl Faults {
             spawn(Rc::clone(self).operate(work, Rng::seeded(rng.next_u64()), end));
         }
         self.begin_until(&faults, &mut rng, end).await;
-        if faults.contains(&Fault::ClockLeap) {
-            sleep(ms(1)).await;
-            self.advance_all_clocks();
-        }
     }
 
     async fn begin_until(self: &Rc<Self>, faults: &[Fault], rng: &mut Rng, end: Duration) {
@@ -136,15 +132,6 @@ impl Faults {
             }
             let rest = if rng.below(3) == 0 { Duration::ZERO } else { self.plan.fault_interval };
             sleep(up_to(rest, rng)).await;
-        }
-    }
-
-    /// Timers follow the time of day, so a clock that steps back stops them. Therefore the nodes
-    /// heal with a time that is later than any that they have seen.
-    fn advance_all_clocks(&self) {
-        simulated::trace("!! all clocks jump to the same time");
-        for node in 0..self.nodes.count() {
-            simulated::host(node, |host| host.clock_offset_us = LEAP_MAX_US);
         }
     }
 

@@ -54,6 +54,24 @@ fn replicas_replace_dead_primaries_in_time() {
     });
 }
 
+/// All clocks are ten minutes ahead for a moment. Then they are corrected, and a primary dies.
+#[test]
+fn the_time_of_day_moves_no_timer() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 3, 1, "");
+        scenario.order(0, "CLIENT PAUSE 500 WRITE");
+        for offset_us in [600_000_000, 0] {
+            (0..6).for_each(|node| simulated::host(node, |host| host.clock_offset_us = offset_us));
+            scenario.run_for(ms(200));
+            let pause = scenario.look(0, |it| it.core.clients.pause().until_ms());
+            assert!(pause.flatten().is_some(), "the pause goes on");
+        }
+        scenario.stop(1, Crash::Kill);
+        scenario.run_until("the failover", OUTAGE_MAX, || scenario.is_primary(4));
+        scenario.finish();
+    });
+}
+
 #[test]
 fn a_manual_failover_loses_no_write() {
     for_each_seed(0..1, |seed| {

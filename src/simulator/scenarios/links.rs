@@ -142,7 +142,7 @@ fn a_bus_link_is_replaced_if_only_this_link_is_stuck() {
         scenario.cluster(0, |cluster| {
             let sent_ms =
                 cluster.peers.nodes[cluster.peers.nodes.find(&other).unwrap()].ping_sent_ms;
-            ms(if sent_ms == 0 { 0 } else { clock::unix_ms() - sent_ms })
+            ms(if sent_ms == 0 { 0 } else { clock::now_ms() - sent_ms })
         })
     };
     scenario.order(1, "CONFIG SET cluster-ping-interval 100");
