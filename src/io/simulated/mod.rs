@@ -32,6 +32,8 @@ use crate::base::rng::{self, Rng};
 pub const START_UNIX_US: u64 = 1_700_000_000_000_000;
 /// Each read of a clock takes this time. So a loop that works until a deadline ends.
 const CLOCK_READ_NS: u64 = 500;
+/// The same during a busy script, which counts the time until its next turn with such reads.
+const BUSY_CLOCK_READ_NS: u64 = 100_000;
 /// The time that passes between two turns inside a busy script.
 const BUSY_TURN: Duration = Duration::from_millis(5);
 
@@ -136,6 +138,8 @@ struct State {
     tasks: BTreeMap<TaskId, Task>,
     /// The tasks whose steps have begun and not ended. The last one runs.
     stack: Vec<(TaskId, HostId)>,
+    /// The task that runs a busy script, until any task begins a step.
+    busy_task: Option<TaskId>,
     /// Hosts in the state [`Process::Crashed`].
     crashed: Vec<HostId>,
     network: Network,
@@ -170,6 +174,7 @@ impl World {
             hosts: BTreeMap::new(),
             tasks: BTreeMap::new(),
             stack: Vec::new(),
+            busy_task: None,
             crashed: Vec::new(),
             network: Network::default(),
             digest: FxHasher::default(),
@@ -462,6 +467,7 @@ pub(super) fn poll(events: &mut Vec<Event>) {
     let task = current_task();
     if with(|state| std::mem::replace(&mut state.task(task).has_polled, true)) {
         sleep(BUSY_TURN);
+        with(|state| state.busy_task = Some(task));
     }
     with(|state| events.extend(std::mem::take(&mut state.task(task).events).into_values()));
 }
@@ -540,7 +546,7 @@ impl State {
     fn begin_step(&mut self, id: TaskId) -> Option<Body> {
         let task = self.tasks.get_mut(&id).expect("a task");
         let host = self.hosts.get_mut(&task.host).expect("a host");
-        (task.due, task.has_polled) = (None, false);
+        (task.due, task.has_polled, self.busy_task) = (None, false, None);
         let may_run = match host.suspended {
             Suspended::Nothing => task.is_worker || host.is_running(),
             Suspended::Workers => !task.is_worker,
@@ -580,7 +586,8 @@ pub(super) fn unix_us() -> Option<u64> {
 impl State {
     /// Returns the monotonic time in nanoseconds, and the offset of the wall clock.
     fn read_clock(&mut self) -> (u64, i64) {
-        self.now_ns += CLOCK_READ_NS;
+        let is_busy = self.stack.last().is_some_and(|&(task, _)| Some(task) == self.busy_task);
+        self.now_ns += if is_busy { BUSY_CLOCK_READ_NS } else { CLOCK_READ_NS };
         let Some((_, host)) = self.stack.last() else { return (self.now_ns, 0) };
         let host = &self.hosts[host];
         let drift_ns = i128::from(self.now_ns) * i128::from(host.drift_ppm) / 1_000_000;
