@@ -118,7 +118,10 @@ impl Network {
         for shard in 0..shards {
             for node in self.shape.nodes_beside(shard) {
                 let cluster = &mut self.nodes[node].cluster;
-                cluster.settings = Settings { replicas_to_ack: acks, ..settings(node) };
+                cluster.settings = Settings {
+                    replicas_to_ack: redis_rust::shard::Acks::fixed(acks),
+                    ..settings(node)
+                };
                 cluster.apply_settings();
             }
             self.run(if acks > 0 { STEP_MS } else { 0 });

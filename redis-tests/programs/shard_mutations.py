@@ -47,7 +47,7 @@ MUTATIONS = [
      ("mod.rs", "self.position >= self.confirmed_max", "true")),
     ("5-no-election-by-all", "members=2 terms=1 writes=1 crashes=2",
      ("members.rs", "promises().all(|it| it.is_some())", "false")),
-    ("6-no-joint-quorum", "members=2 spares=1 terms=1 writes=1 changes=1",
+    ("6-no-joint-quorum", "members=3 spares=1 terms=1 writes=1 changes=1",
      ("primary.rs", "vec![current.clone()]", "Vec::new()")),
     ("6-voters-ignore-lists", "members=2 terms=2 changes=1",
      ("voter.rs", "!is_informed && !demand.is_forced", "false")),
@@ -63,6 +63,15 @@ MUTATIONS = [
      ("primary.rs", "primary.progress(node).lease_until_ms", "u64::MAX")),
     ("7-primary-is-no-member", "members=2 spares=1 opening=outsider terms=1 crashes=2 ticks=1",
      ("candidate.rs", "current.members.insert(self.me)", "false")),
+    ("8-members-do-not-vote", "voters=cluster majority=1 members=3 terms=2 changes=1",
+     ("voter.rs", "is_majority(members, &counts)", "true")),
+    ("8-primaries-do-not-vote", "voters=cluster members=2 terms=2 changes=1",
+     ("voter.rs", "!self.electing().all(Quorum::has_own_voters)", "false")),
+    ("8-third-member-without-votes",
+     "voters=cluster members=2 spares=2 opening=grown terms=1 departures=2",
+     ("members.rs", "!keeps_voters", "false")),
+    ("backup-never-stands", "members=3 backups=1 writes=1 departures=1",
+     ("pacemaker.rs", "self.is_last_resort(shard, outlook)", "false")),
 ]
 
 if __name__ == "__main__":

@@ -109,7 +109,7 @@ fn is_ready(facts: &Facts, cluster: &Cluster, now_ms: u64) -> bool {
     }
     let counts = shard.members().current.members.contains(&me.id) && shard.is_complete();
     facts.is_linked
-        && (counts || cluster.settings.replicas_to_ack == 0 && !cluster.members().is_governed())
+        && (counts || !cluster.settings.replicas_to_ack.is_on() && !cluster.members().is_governed())
 }
 
 /// Whether anybody, such as redis-cli, still works on the open slots of this node.

@@ -136,16 +136,15 @@ pub(super) fn shape(settings: Settings, cluster: &Cluster) -> Shape {
     } else if cluster.settings.is_group() {
         Shape::Group
     } else {
-        Shape::Shards {
-            replicas: settings.replicas_per_shard.max(cluster.members().replicas_to_ack()),
-        }
+        Shape::Shards { replicas: settings.replicas_per_shard.max(cluster.members().acks().least) }
     }
 }
 
 fn policy(settings: Settings, cluster: &Cluster) -> Policy {
     let lost_shards =
         if settings.replaces_lost_shards { LostShards::ReplaceOverdue } else { LostShards::Report };
-    let acks = cluster.members().replicas_to_ack();
+    // With `majority`, a shard needs fewer replicas for a commit when it shrinks.
+    let acks = cluster.members().acks().least;
     Policy { shape: shape(settings, cluster), acks, balance: None, lost_shards }
 }
 

@@ -80,7 +80,7 @@ pub use self::peers::{
 };
 pub use self::redis_rules::Program;
 use self::redis_rules::RedisRules;
-pub use self::role::{Gap, Group, Handover, Members, NoFailover, Role, Standing};
+pub use self::role::{Gap, Group, Handover, Members, NoFailover, Obstacle, Role, Standing, Writes};
 pub use self::routing::{Census, Query, Route, Router, Routing, SlotTable, State};
 pub use self::settings::{EndpointType, Seed, Settings};
 pub use self::slot_states::{

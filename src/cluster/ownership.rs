@@ -359,7 +359,7 @@ impl Cluster {
         match self.entries.shard_of_log() {
             Some(shard) => shard != self.me().shard,
             // A founder may have the files of a standalone server.
-            None => self.settings.replicas_to_ack > 0 && !self.is_new(),
+            None => self.settings.replicas_to_ack.is_on() && !self.is_new(),
         }
     }
 

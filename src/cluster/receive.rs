@@ -6,7 +6,7 @@ use super::peers::Received;
 use super::wire::{bounds_of, decode};
 use crate::base::bounds::Bounds;
 use crate::base::format;
-use crate::cluster::leaders::Candidacy;
+use crate::cluster::leaders::{Candidacy, Held, SharedRecord};
 use crate::cluster::wire::message::{Message, UNSIGNED};
 use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, Malformed, Packet};
 use crate::cluster::{
@@ -86,28 +86,33 @@ impl Cluster {
     }
 
     /// Handles a packet that arrives during a busy script. The role and the slots of this node must
-    /// not change inside a script. So the node only shows that it is alive, and delivers messages.
-    /// The last heartbeat of each link waits for [`Cluster::before_sleep`]. Other packets are
-    /// dropped, because their senders repeat them or time out.
+    /// not change inside a script. So the node only shows that it is alive, delivers messages,
+    /// and notices a successor. The last heartbeat of each link waits for
+    /// [`Cluster::before_sleep`]. Other packets are dropped, because their senders repeat them or
+    /// time out.
     pub fn receive_while_busy(&mut self, link: LinkId, packet: &[u8], env: Env) {
-        match decode(packet) {
-            Ok(Packet { header, body: body @ Body::Heartbeat { kind, .. } }) => {
-                if self.with_peers(|peers, cx| peers.refuses_sender(link, &header, env.now_ms, cx))
-                {
-                    return;
-                }
-                if let Some(sender) = self.peers.identify(link, &header, &body) {
-                    self.peers.nodes[sender].data_received_ms = env.now_ms;
-                }
-                if kind == Heartbeat::Ping {
-                    self.peers.send_heartbeat(link, Heartbeat::Pong, env.now_ms);
-                }
-                self.peers.postpone(link, packet, &mut self.out);
-            }
+        let Packet { header, body } = match decode(packet) {
             Ok(Packet { body: Body::Publish { .. }, .. }) | Err(_) => {
-                self.process_packet(link, packet, env)
+                return self.process_packet(link, packet, env);
             }
-            Ok(_) => {}
+            Ok(packet @ Packet { body: Body::Heartbeat { .. } | Body::Shard(_), .. }) => packet,
+            Ok(_) => return,
+        };
+        if self.with_peers(|peers, cx| peers.refuses_sender(link, &header, env.now_ms, cx)) {
+            return;
+        }
+        if let Some(sender) = self.peers.identify(link, &header, &body) {
+            self.peers.nodes[sender].data_received_ms = env.now_ms;
+            if let Some(term) = (Arrival { sender, header: &header, env }).serving_term(&body, self)
+            {
+                self.with_role(|role, cx| role.note_term_while_busy(term, cx));
+            }
+        }
+        if let Body::Heartbeat { kind, .. } = body {
+            if kind == Heartbeat::Ping {
+                self.peers.send_heartbeat(link, Heartbeat::Pong, env.now_ms);
+            }
+            self.peers.postpone(link, packet, &mut self.out);
         }
     }
 }
@@ -169,7 +174,33 @@ impl Arrival<'_> {
         }
     }
 
+    /// A term of this node's shard that needs no data of this node any more, if the packet names
+    /// one. With members, that is a term with a commit.
+    fn serving_term(self, body: &Body<'_>, cluster: &mut Cluster) -> Option<Term<NodeId>> {
+        let (own, unix_ms) = (cluster.me().shard, cluster.unix_ms(self.env.now_ms));
+        bounds_of(self.header, body, cluster.settings.is_group(), unix_ms)?;
+        match body {
+            Body::Heartbeat { extensions, .. } if !cluster.role.has_members() => {
+                if extensions.contains(&Extension::Shard(own)) { self.term() } else { None }
+            }
+            Body::Shard(text) => match self.checked_message(text, cluster)? {
+                Message::Status { shard, status, .. } if shard == own && status.has_commit() => {
+                    status.term
+                }
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
     // ---- heartbeats
+
+    /// The term of the sender's shard, as the header names it.
+    fn term(self) -> Option<Term<NodeId>> {
+        let Header { sender, replica_of, extra, .. } = *self.header;
+        let epoch = extra?.term_epoch;
+        (epoch > 0).then_some(Term { epoch, primary: replica_of.unwrap_or(sender) })
+    }
 
     fn on_heartbeat(self, gossip: &[Gossip], extensions: &[Extension], cluster: &mut Cluster) {
         let Arrival { sender, header, env } = self;
@@ -248,8 +279,7 @@ impl Arrival<'_> {
     fn process_term(self, shard: ShardId, cluster: &mut Cluster) -> bool {
         let Arrival { sender, header, env } = self;
         let Some(extra) = header.extra else { return true };
-        let primary = header.replica_of.unwrap_or(header.sender);
-        let term = (extra.term_epoch > 0).then_some(Term { epoch: extra.term_epoch, primary });
+        let term = self.term();
         if let Some(term) = term {
             cluster.on_term(shard, term, env);
         }
@@ -364,6 +394,8 @@ impl Arrival<'_> {
             Message::Refusal { shard, lists } => {
                 cluster.with_role(|role, cx| role.on_refusal(shard, &lists, cx))
             }
+            Message::SaveVote { term, record } => self.on_save_vote(term, record, cluster),
+            Message::VoteSaved { term } => self.on_vote_saved(term, cluster),
             Message::Records { records } => {
                 cluster.with_leaders(|leaders, cx| leaders.on_records(records, cx))
             }
@@ -397,6 +429,19 @@ impl Arrival<'_> {
             Message::Libraries { texts } => {
                 cluster.libraries.on_libraries(texts, cluster.has_slots(), &mut cluster.out)
             }
+        }
+    }
+
+    fn on_save_vote(self, term: Term<NodeId>, record: SharedRecord, cluster: &mut Cluster) {
+        if cluster.with_leaders(|leaders, cx| leaders.on_save_vote(self.sender, term, record, cx)) {
+            cluster.store.hold(Held::Receipt { primary: self.header.sender, term });
+        }
+    }
+
+    fn on_vote_saved(self, term: Term<NodeId>, cluster: &mut Cluster) {
+        let from = self.header.sender;
+        if let Some(vote) = cluster.with_leaders(|it, cx| it.on_vote_saved(from, term, cx)) {
+            cluster.send_vote(vote);
         }
     }
 

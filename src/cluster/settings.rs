@@ -2,6 +2,7 @@
 //! change.
 
 use super::{Deployment, ForClients};
+use crate::shard::{Acks, Timing};
 
 /// The kind of host in redirects and in CLUSTER SLOTS (cluster-preferred-endpoint-type).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -48,7 +49,7 @@ pub struct Settings {
     pub replica_age_ms_max: Option<u64>,
     /// min-replicas-to-ack: how many replicas must have a write before its reply is sent. 0 means
     /// that replies do not wait. [`super::Members::replicas_to_ack`] counts for the shard.
-    pub replicas_to_ack: usize,
+    pub replicas_to_ack: Acks,
     pub replica_keeps_data: bool,
     pub migration_barrier: usize,
     pub allow_replica_migration: bool,
@@ -102,7 +103,7 @@ impl Settings {
         self.node_timeout_ms.saturating_mul(2).max(ELECTION_MS_MIN)
     }
 
-    pub(crate) fn timing(&self) -> crate::shard::Timing {
-        crate::shard::Timing::new(self.node_timeout_ms)
+    pub(crate) fn timing(&self) -> Timing {
+        Timing::new(self.node_timeout_ms)
     }
 }

@@ -121,7 +121,7 @@ impl Cluster {
     /// The additions to nodes.conf, without the slot map.
     pub(super) fn additions(&self) -> Additions {
         let saved = self.role.shard().saved();
-        let keeps_promise = self.members().is_governed() || self.settings.replicas_to_ack > 0;
+        let keeps_promise = self.members().is_governed() || self.settings.replicas_to_ack.is_on();
         let is_member =
             saved.lists != Default::default() || keeps_promise && saved.promised.is_some();
         let nodes = || self.peers.nodes.values();

@@ -1,8 +1,9 @@
 //! The work of the cluster in each turn of the event loop, and ten times a second.
 
 use super::peers::Outline;
-use crate::cluster::leaders::Vote;
+use crate::cluster::leaders::{Held, Vote};
 use crate::cluster::peers::Outgoing;
+use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Extra, Header, MessageFlags};
 use crate::cluster::{
     Action, Address, ChangeCount, Cluster, Env, LinkId, NodeFlags, NodeId, Notice, Sender, State,
@@ -46,6 +47,9 @@ impl Cluster {
             cfg!(debug_assertions) && (self.wants_save() || self.out.todo.contains(Todo::SLOTS));
         if self.out.todo.contains(Todo::POSTPONED) {
             self.out.todo.remove(Todo::POSTPONED);
+            if let Some(term) = self.role.take_successor() {
+                self.on_term(self.me().shard, term, env);
+            }
             for (link, packet) in self.peers.take_postponed() {
                 self.receive(link, &packet, env);
             }
@@ -167,6 +171,7 @@ impl Cluster {
                 deployment: self.settings.deployment,
                 run: self.peers.run_number(),
                 is_at_first_place: me.is_at_first_place,
+                stall: me.stall,
             }),
         }
     }
@@ -237,14 +242,24 @@ impl Cluster {
     /// Processes the result of a save. `ok` is whether nodes.conf was written. If not, the votes
     /// that wait for this save are not sent.
     pub fn note_saved(&mut self, ok: bool, now_ms: u64) {
-        for vote in self.store.on_saved(ok, now_ms) {
-            self.send_vote(vote);
+        for held in self.store.on_saved(ok, now_ms) {
+            match held {
+                Held::Vote(vote) => self.send_vote(vote),
+                Held::VoteOfMembers(shard, vote) => {
+                    self.with_leaders(|leaders, cx| leaders.ask_to_save(shard, vote, cx))
+                }
+                Held::Receipt { primary, term } => {
+                    if let Some(primary) = self.nodes().find(&primary) {
+                        self.peers.send_message(primary, &Message::VoteSaved { term });
+                    }
+                }
+            }
         }
     }
 
     /// Sends a vote (Redis: clusterSendFailoverAuth). The vote names the epoch of the request, even
     /// if this node knows a later epoch by now.
-    fn send_vote(&mut self, Vote { candidate, epoch, known }: Vote) {
+    pub(super) fn send_vote(&mut self, Vote { candidate, epoch, known }: Vote) {
         let Some(index) = self.peers.nodes.find(&candidate) else { return };
         let digest = self.slot_states.map_digest();
         let node = &self.peers.nodes[index];

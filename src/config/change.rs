@@ -138,6 +138,9 @@ impl Config {
             }
         }
         self.normalize();
+        if super::acks::lacks_members(self) {
+            return Err(SetError::refused("min-replicas-to-ack", super::acks::NO_MEMBERS));
+        }
         match self.missing_feature() {
             Some(feature) => Err(SetError::refused(feature.name, feature.message)),
             None => Ok(reactions),

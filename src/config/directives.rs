@@ -24,6 +24,7 @@ use super::{Startup, checks, version};
 use crate::base::limits::{BULK_BYTES_MAX_MIN, FOUNDERS_MAX};
 use crate::keyspace::events::EventClass;
 use crate::scripting::Version;
+use crate::shard::Acks;
 
 const INT_MIN: i128 = i32::MIN as i128;
 const INT_MAX: i128 = i32::MAX as i128;
@@ -341,8 +342,8 @@ directives! {
     min_replicas_max_lag: u32 = 10 => row("min-replicas-max-lag", plain(0, INT_MAX))
         .alias("min-slaves-max-lag").apply(Apply::GoodReplicas);
     /// The reply to a write waits until this many replicas have the change. Replies to reads of the
-    /// changed data wait, too. 0 disables the wait.
-    min_replicas_to_ack: u32 = 0 =>
+    /// changed data wait, too. 0 disables the wait. `majority` follows the number of members.
+    min_replicas_to_ack: Acks = Acks::fixed(0) =>
         row("min-replicas-to-ack", plain(0, INT_MAX)).apply(Apply::GoodReplicas);
     /// Whether a primary neither expires nor evicts keys, because a tool copies another server to
     /// it.

@@ -139,6 +139,9 @@ impl Config {
                  your redis.conf, but not both.",
             ));
         }
+        if super::acks::lacks_members(self) {
+            return Err(LoadError::whole(super::acks::NO_MEMBERS));
+        }
         if let Some(words) = self.seeds_conflict() {
             return Err(LoadError::whole(words));
         }

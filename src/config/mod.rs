@@ -4,6 +4,7 @@
 //! exception is `dir`: this module changes the working directory itself.
 
 mod access;
+mod acks;
 mod change;
 mod checks;
 mod choices;

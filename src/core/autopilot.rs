@@ -101,7 +101,7 @@ impl Core {
         setup.add("users", format_args!("{:08x}", self.acl.fingerprint() as u32));
         let Some(cluster) = self.cluster.as_deref() else { return setup };
         if cluster.role.has_members() && cluster.me().is_primary() {
-            setup.add("shard_replicas_to_ack", cluster.members().replicas_to_ack());
+            setup.add("shard_replicas_to_ack", cluster.members().acks());
         }
         // Replicas get the libraries through the log, and other primaries with their first slots.
         if cluster.has_slots() && self.has_whole_data() && !self.is_loading() {

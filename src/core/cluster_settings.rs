@@ -59,7 +59,7 @@ pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
         replica_no_failover: config.cluster_replica_no_failover
             || config.failover_group.is_some() && config.replica_priority == 0,
         replica_age_ms_max: replica_age_ms_max(config),
-        replicas_to_ack: config.min_replicas_to_ack as usize,
+        replicas_to_ack: config.min_replicas_to_ack,
         replica_keeps_data: config.replica_keep_data != ReplicaKeepData::No,
         migration_barrier: config.cluster_migration_barrier as usize,
         allow_replica_migration: config.cluster_allow_replica_migration,

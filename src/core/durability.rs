@@ -2,7 +2,7 @@
 
 use super::Core;
 use crate::clients::Clients;
-use crate::cluster::{LogProgress, NodeFlags};
+use crate::cluster::{LogProgress, NodeFlags, Obstacle, Writes};
 use crate::config::AppendFsync;
 use crate::durability::{Durability, Quorum};
 use crate::io::clock;
@@ -35,7 +35,7 @@ impl Core {
 
     /// Call this after the append-only file, the role or the configuration has changed.
     pub fn configure_durability(&mut self) {
-        let has_promise = self.config.min_replicas_to_ack > 0 || self.is_governed();
+        let has_promise = self.config.min_replicas_to_ack.is_on() || self.is_governed();
         self.aof.configure_waiting(&self.config, has_promise, self.is_replica());
         self.durability.set_active(self.aof.holds_replies() || self.quorum().is_required());
     }
@@ -49,6 +49,41 @@ impl Core {
         }
         // Replicas may have acknowledged changes during this turn.
         self.commit();
+    }
+
+    /// Tells the cluster whether this node can commit writes. Does nothing without a cluster.
+    pub fn report_writes(&mut self) {
+        let writes = self.writes();
+        if let Some((cluster, env)) = self.cluster_and_env() {
+            cluster.with_role(|role, cx| role.note_writes(writes, env.now_ms, cx));
+        }
+    }
+
+    /// `maxmemory` and `min-replicas-to-write` are left out, because a replica has the same limits.
+    fn writes(&self) -> Writes {
+        if self.aof.error().is_some() || self.snapshots.refuses_writes(&self.config) {
+            return Writes::Fail;
+        }
+        if let Some(script) = &self.scripts.running {
+            return Writes::Busy { for_ms: script.elapsed_ms() };
+        }
+        if self.clients.pause().mode().is_some() || self.copied().is_loading || self.lacks_data() {
+            return Writes::Paused;
+        }
+        let kept = self.aof.kept_offset(&self.config, self.now.ms());
+        let (awaited, progress) = match self.is_replica() {
+            true => (Some(self.log.end()).filter(|&end| end > kept), kept),
+            false => (self.durability.next_commit_offset(), self.durability.committed_turn()),
+        };
+        let lacks_replicas = self.cluster.as_deref().is_some_and(|cluster| {
+            let serves = || cluster.role.has_lease(self.now.ms()) && self.quorum().is_reached();
+            cluster.role.has_members() && cluster.role.leads() && !serves()
+        });
+        match awaited {
+            Some(end) if end > kept => Writes::Wait { obstacle: Obstacle::Disk, progress },
+            None if !lacks_replicas => Writes::Commit,
+            _ => Writes::Wait { obstacle: Obstacle::Replicas, progress },
+        }
     }
 
     /// Call this after a start. The files may have changes that were never committed.

@@ -23,6 +23,9 @@ pub enum Task {
         /// step comes last, because the old passwords cannot be restored from the configuration.
         sets_password: bool,
     },
+    /// Makes this node a replica after it has aborted a script. With `drops_data`, the keys have
+    /// changes that the log lacks, so the node needs a full copy.
+    FollowSuccessor { drops_data: bool },
     /// Cancels a shutdown that has not ended the node yet (SHUTDOWN ABORT).
     AbortShutdown,
     /// Ends the process (SHUTDOWN), or replies with an error.

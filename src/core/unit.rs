@@ -12,7 +12,7 @@
 use std::ptr;
 use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 
-use super::{Core, Now};
+use super::{Core, Now, Task};
 use crate::clients::Client;
 use crate::io::clock;
 use crate::keyspace::Slot;
@@ -131,6 +131,23 @@ impl Core {
                 client.logged_to = self.log.end();
             }
         }
+    }
+
+    /// Whether another node has replaced this primary during a busy script of the running unit.
+    #[inline]
+    pub fn is_replaced_while_busy(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.role.is_replaced_while_busy())
+    }
+
+    /// Ends the running unit of a replaced primary without an effect on the log or the files.
+    /// `has_written` is whether the script has run a write command.
+    #[cold]
+    pub fn abort_unit(&mut self, has_written: bool) {
+        self.propagate_deletions();
+        let is_changed = has_written || self.log.has_effects();
+        drop(self.log.suspend());
+        self.tasks.retain(|task| !matches!(task, Task::AllFlushed));
+        self.tasks.insert(0, Task::FollowSuccessor { drops_data: is_changed });
     }
 
     /// Runs work of the node itself as one unit, such as an expiry cycle. `event` is the name of

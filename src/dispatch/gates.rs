@@ -334,7 +334,11 @@ fn check_replication(
     if writes && core.is_read_only_replica() {
         return Err(Error::Custom(READ_ONLY_REPLICA.into()));
     }
-    if core.snapshots.is_loading_async() && entry.command.flags.contains(Flags::NO_ASYNC_LOADING) {
+    let is_emptied = asks_shard && core.replication.lacks_data() && flags.intersects(uses_keys);
+    if is_emptied
+        || core.snapshots.is_loading_async()
+            && entry.command.flags.contains(Flags::NO_ASYNC_LOADING)
+    {
         return Err(Error::Loading);
     }
     if refuses_stale_data(core) && !may_be_stale(core, client, table, entry, args) {

@@ -101,6 +101,11 @@ pub(super) fn run_with_host(
     saved.restore(core, client);
     env.unit.actor = actor;
     env.unit.targets = Targets::all();
+    if let Some(RunningScript { killed: Some(Kill::Replaced), wrote, .. }) = core.scripts.running {
+        core.abort_unit(wrote);
+        // The replies to the earlier commands of a transaction would show changes that are gone.
+        client.flags |= if is_alone { ClientFlags::empty() } else { ClientFlags::CLOSE_ASAP };
+    }
     core.scripts.running = None;
     match (finished, result.overflow.take()) {
         // The client is closed, as after any other command with such a reply.
@@ -394,6 +399,10 @@ impl ScriptHost<'_> {
             Kill::Command => (
                 "Lua script killed by user with SCRIPT KILL.",
                 "Script killed by user with SCRIPT KILL...",
+            ),
+            Kill::Replaced => (
+                "Lua script aborted because another node has become the primary.",
+                "Script aborted because another node is the primary now. Its writes are undone",
             ),
             Kill::Shutdown | Kill::Exit => (
                 "Lua script ended because the server shuts down.",

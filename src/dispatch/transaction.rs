@@ -68,6 +68,9 @@ pub fn run(ctx: &mut Context<'_>, open: Box<Transaction>) {
             Ok(()) => call_nested(core, client, &mut env, entry, &request),
             Err(error) => refuse(core, client, Some(entry), &error),
         }
+        if core.is_replaced_while_busy() {
+            break;
+        }
     }
     env.unit.actor = actor;
     // The last command may have marked arguments as secret. The marks are reset, so that MONITOR

@@ -134,6 +134,16 @@ impl Durability {
         !self.uncommitted.is_empty()
     }
 
+    /// A number that grows with each commit.
+    pub fn committed_turn(&self) -> u64 {
+        self.committed_turn
+    }
+
+    /// The offset of the log that the next commit needs, if a change waits.
+    pub fn next_commit_offset(&self) -> Option<u64> {
+        self.uncommitted.front().map(|&(_, end)| end)
+    }
+
     /// Like [`Durability::has_uncommitted_turns`], but the running turn counts, too.
     #[inline]
     pub fn has_uncommitted_changes(&self) -> bool {

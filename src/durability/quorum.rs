@@ -32,13 +32,13 @@ pub struct Quorum<'a> {
 impl Quorum<'_> {
     /// Whether replies wait for replicas.
     pub fn is_required(&self) -> bool {
-        self.config.min_replicas_to_ack > 0 && !self.is_replica || self.shard().is_some()
+        self.config.min_replicas_to_ack.is_on() && !self.is_replica || self.shard().is_some()
     }
 
     /// N: `min-replicas-to-ack`, or the greater value that the shard has kept.
     pub fn replicas_to_ack(&self) -> usize {
         self.cluster
-            .map_or(self.config.min_replicas_to_ack as usize, |it| it.members().replicas_to_ack())
+            .map_or(self.config.min_replicas_to_ack.least, |it| it.members().replicas_to_ack())
     }
 
     /// The number of replicas that a change needs.
@@ -108,7 +108,7 @@ impl Quorum<'_> {
 
     /// Whether at least min-replicas-to-ack replicas are responding. On a replica, whether the
     /// primary is.
-    pub(super) fn is_reached(&self) -> bool {
+    pub fn is_reached(&self) -> bool {
         let wanted = self.wanted();
         match self.shard() {
             Some(cluster) if self.is_replica => cluster.members().hears_primary(clock::now_ms()),

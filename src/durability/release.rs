@@ -217,7 +217,7 @@ impl Durability {
     /// changes which too few replicas have, because the new primary may lack these changes. Other
     /// clients continue to wait for the append-only file.
     pub fn on_demotion(&self, quorum: &Quorum<'_>, clients: &mut Clients) -> Vec<ClientId> {
-        if quorum.config.min_replicas_to_ack == 0 && quorum.shard().is_none() {
+        if !quorum.config.min_replicas_to_ack.is_on() && quorum.shard().is_none() {
             return Vec::new();
         }
         let replicated_turn = quorum.offset().and_then(|it| self.last_turn_within(it)).unwrap_or(0);

@@ -431,8 +431,8 @@ impl Replication {
         ))
     }
 
-    /// After this, only a full sync is possible.
-    fn remove_data(&mut self, env: &mut Env<'_>) {
+    /// Deletes all keys and functions of a replica. After this, only a full sync is possible.
+    pub fn remove_data(&mut self, env: &mut Env<'_>) {
         self.close_sessions(env, |_| true);
         env.keyspace.flush(None, Free::lazily_if(env.config.replica_lazy_flush));
         env.scripts.flush_libraries();

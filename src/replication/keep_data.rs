@@ -39,7 +39,7 @@ impl Replication {
         // If the link was never up, this replica's offset comes from a file and may be outdated.
         // Then only the numbers of keys are compared.
         let was_up = link.down_since_ms.is_some();
-        let has_data = env.keyspace.total_keys() > 0 || env.config.min_replicas_to_ack > 0;
+        let has_data = env.keyspace.total_keys() > 0 || env.config.min_replicas_to_ack.is_on();
         let refuses = link.refused.as_ref() == Some(&offer.id)
             || was_up && has_data && can_rescue(offer.offset, env);
         if refuses {
@@ -75,7 +75,7 @@ impl Replication {
     fn keep_data(&mut self, offer: &Position, is_nearly_empty: bool, env: &mut Env<'_>) {
         // After a serious loss, later snapshots of this history are refused, too. After a small
         // loss without min-replicas-to-ack, the replica may synchronize again.
-        if is_nearly_empty || offer.offset == 0 || env.config.min_replicas_to_ack > 0 {
+        if is_nearly_empty || offer.offset == 0 || env.config.min_replicas_to_ack.is_on() {
             self.link_mut().expect("only a replica is protected").refused = Some(offer.id.clone());
         }
         if can_rescue(offer.offset, env)

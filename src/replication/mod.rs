@@ -178,8 +178,8 @@ enum DataState {
     /// The node cannot continue its log. For example, a command of the primary has failed, or the
     /// node has forgotten the states of its slots in a change of its shard.
     Diverged,
-    /// A full synchronization has removed the data, and has not loaded the new data. The files of
-    /// the node still have the old data.
+    /// A full synchronization or an aborted script has removed the data, and the new data is not
+    /// loaded. The files of the node still have the old data.
     Removed,
 }
 
@@ -228,8 +228,10 @@ impl Replication {
     /// `is_governed` is whether the shard protocol decides what this node may show.
     pub fn update_gates(&mut self, config: &Config, is_governed: bool) {
         let needs_replicas = config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0;
-        self.restricts =
-            self.is_replica() || needs_replicas || config.min_replicas_to_ack > 0 || is_governed;
+        self.restricts = self.is_replica()
+            || needs_replicas
+            || config.min_replicas_to_ack.is_on()
+            || is_governed;
         // The offset of a member must say which data the member has.
         if is_governed && std::mem::take(&mut self.has_own_changes) && self.is_replica() {
             log::warn!("This replica has changes of its own, so it needs a full copy as a member.");

@@ -89,7 +89,7 @@ impl Replication {
             self.close_sessions(env, |older| older.options.node == Some(node));
         }
         // The log may have uncommitted changes from a time without replicas, such as a term's mark.
-        self.wants_acks |= env.config.min_replicas_to_ack > 0 || session.options.term.is_some();
+        self.wants_acks |= env.config.min_replicas_to_ack.is_on() || session.options.term.is_some();
         self.sessions.push(session);
         self.start_wanted_snapshot(env);
     }

@@ -37,6 +37,8 @@ pub enum Kill {
     Shutdown,
     /// The node has ended without the script's changes.
     Exit,
+    /// Another node has become the primary. Neither the log nor the files get the script's changes.
+    Replaced,
 }
 
 impl RunningScript {

@@ -183,6 +183,7 @@ impl EventLoop {
             && self.cron.take_cluster_due()
             && !core.debug.cron_paused
         {
+            core.report_writes();
             bus.cron(core);
             core.update_hidden_slots();
             core.migration.slots.limit_history(&core.config);

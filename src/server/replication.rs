@@ -101,6 +101,21 @@ impl EventLoop {
         self.replicate(core, |it, env| it.begin_role(was_replica, env));
     }
 
+    /// Runs right after an aborted script, before any other command can see the keys.
+    pub(super) fn follow_successor(&mut self, core: &mut Core, drops_data: bool) {
+        if drops_data {
+            log::warn!("The aborted script has changed keys, so this node needs a full copy.");
+            let was_replica = core.is_replica();
+            core.replication.set_role(core.waiting_role(), core.now.ms());
+            self.on_role_change(core, was_replica);
+            // The files keep the data from before the script until the copy has arrived.
+            self.with_aof(core, Aof::switch_off);
+            core.snapshots.cancel_save(&mut core.keyspace);
+            self.replicate(core, Replication::remove_data);
+        }
+        self.apply_cluster_changes(core);
+    }
+
     /// The mark is the first change of a term.
     pub(super) fn begin_term(&mut self, core: &mut Core) {
         if core.is_replica() {

@@ -70,6 +70,7 @@ impl EventLoop {
             Task::AbortFailover => {
                 self.replicate(core, |it, env| it.abort_failover("Failover manually aborted", env));
             }
+            Task::FollowSuccessor { drops_data } => self.follow_successor(core, drops_data),
             Task::BeginTerm => self.begin_term(core),
             Task::Sync { client, request } => self.accept_replica(core, client, request),
         }

@@ -274,15 +274,18 @@ fn release_memory(core: &mut Core) {
 
 impl dispatch::EventLoop for EventLoop {
     fn turn_inside_script(&mut self, core: &mut Core) {
+        core.report_writes();
         if !core.lifecycle.has_ended()
             && let Err(error) = self.turn(core, Duration::ZERO)
         {
             log::debug!("Can't poll for events while a script runs: {error}");
         }
-        if core.lifecycle.has_ended()
-            && let Some(script) = &mut core.scripts.running
-        {
+        let is_replaced = core.is_replaced_while_busy();
+        let Some(script) = &mut core.scripts.running else { return };
+        if core.lifecycle.has_ended() {
             script.killed = Some(Kill::Exit);
+        } else if is_replaced {
+            script.killed = Some(Kill::Replaced);
         }
     }
 

@@ -1,54 +1,111 @@
 //! The members of a shard, and the groups of members that commit and elect.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
-use super::Term;
+use super::{Term, VOTERS_MIN};
 use crate::base::bounds;
 
 /// The most members that a peer or a file may name. The work for a commit grows with the square of
 /// this number.
 const MEMBERS_MAX: usize = 1000;
 
+/// A value of `min-replicas-to-ack`: how N follows from the number of members.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize)]
+pub struct Acks {
+    /// N is at least this number. 0 means that a shard has no members.
+    #[serde(rename = "wanted_acks")]
+    pub least: usize,
+    /// Whether N grows, so that the primary and N members are always a majority.
+    pub is_majority: bool,
+}
+
+impl Acks {
+    pub const MAJORITY: Acks = Acks { least: 1, is_majority: true };
+
+    pub const fn fixed(acks: usize) -> Acks {
+        Acks { least: acks, is_majority: false }
+    }
+
+    #[inline]
+    pub fn is_on(self) -> bool {
+        self.least > 0
+    }
+
+    /// The N for a list of this length. Members that are down count, too.
+    pub fn for_members(self, count: usize) -> usize {
+        if self.is_majority { self.least.max(count / 2) } else { self.least }
+    }
+
+    /// The weakest value that keeps the promises of both, for any number of members.
+    pub fn union(self, other: Acks) -> Acks {
+        Acks {
+            least: self.least.max(other.least),
+            is_majority: self.is_majority || other.is_majority,
+        }
+    }
+}
+
+impl fmt::Display for Acks {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Acks::MAJORITY => f.write_str("majority"),
+            Acks { least, is_majority: true } => write!(f, "majority (at least {least})"),
+            Acks { least, is_majority: false } => write!(f, "{least}"),
+        }
+    }
+}
+
 /// A list of members, and how many of them a write needs. The empty list needs nobody.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize)]
 pub struct Quorum<Id: Ord> {
     pub members: BTreeSet<Id>,
     /// N: a write is committed when N + 1 members have it.
-    #[serde(skip)]
     pub acks: usize,
     /// The N that the shard should have. It exceeds `acks` while the members are too few. No rule
     /// of the protocol reads it. The list carries it, so that the next primary knows it.
-    pub wanted_acks: usize,
+    #[serde(flatten)]
+    pub wanted: Acks,
 }
 
-/// Computes `acks` from the other fields, so that no peer can name an impossible number.
+/// Limits `acks` by the other fields, so that no peer can name an impossible number.
 impl<'de, Id: Ord + Deserialize<'de>> Deserialize<'de> for Quorum<Id> {
     fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
         struct Fields<Id: Ord> {
             members: BTreeSet<Id>,
+            acks: Option<usize>,
             wanted_acks: usize,
+            #[serde(default)]
+            is_majority: bool,
         }
-        let Fields { members, wanted_acks } = Fields::deserialize(input)?;
+        let Fields { members, acks, wanted_acks, is_majority } = Fields::deserialize(input)?;
         if members.len() > MEMBERS_MAX {
             return Err(de::Error::custom("too many members"));
         }
-        Ok(Quorum::new(members, wanted_acks))
+        let full = Quorum::new(members, Acks { least: wanted_acks, is_majority });
+        Ok(Quorum { acks: full.acks.min(acks.unwrap_or(full.acks)), ..full })
     }
 }
 
 impl<Id: Ord> Default for Quorum<Id> {
     fn default() -> Self {
-        Quorum { members: BTreeSet::new(), acks: 0, wanted_acks: 0 }
+        Quorum::new(BTreeSet::new(), Acks::default())
     }
 }
 
 impl<Id: Ord> Quorum<Id> {
-    /// With too few members for `acks`, all members are needed.
-    pub fn new(members: BTreeSet<Id>, acks: usize) -> Self {
-        Quorum { acks: acks.min(members.len().saturating_sub(1)), wanted_acks: acks, members }
+    /// With too few members for `wanted`, all members are needed.
+    pub fn new(members: BTreeSet<Id>, wanted: Acks) -> Self {
+        let acks = wanted.for_members(members.len()).min(members.len().saturating_sub(1));
+        Quorum { members, acks, wanted }
+    }
+
+    /// The N that these members should have.
+    pub fn wanted_acks(&self) -> usize {
+        self.wanted.for_members(self.members.len())
     }
 }
 
@@ -57,11 +114,23 @@ impl<Id: Copy + Ord> Quorum<Id> {
         self.members.is_empty()
     }
 
+    /// Whether the members are enough to be the voters.
+    pub fn has_own_voters(&self) -> bool {
+        self.members.len() >= VOTERS_MIN
+    }
+
+    /// How many members may be down, the primary among them, while the others elect and commit.
+    pub fn spare_members(&self) -> usize {
+        self.acks.min(self.members.len().saturating_sub(self.acks + 1))
+    }
+
     /// Whether the voters must know the quorum `next` before it replaces this one. Until they do,
-    /// a candidate may ask this quorum, so at most N of its members may lose their state.
+    /// a candidate may ask this quorum, so at most N of its members may lose their state. The
+    /// primaries must also know the first list with its own voters, because they get no later one.
     pub(super) fn needs_votes_for(&self, next: &Quorum<Id>) -> bool {
         let keeps_all = self.members.is_subset(&next.members) && next.acks <= self.acks;
-        !next.is_empty() && (self.is_empty() || !keeps_all)
+        let keeps_voters = self.has_own_voters() == next.has_own_voters();
+        !next.is_empty() && (self.is_empty() || !keeps_all || !keeps_voters)
     }
 
     /// The greatest value that N + 1 members have reached.
@@ -204,8 +273,16 @@ mod tests {
 
     #[test]
     fn a_quorum_with_too_few_members_needs_all_of_them() {
-        let quorum = Quorum::new([10u8, 20, 30].into(), 5);
+        let quorum = Quorum::new([10u8, 20, 30].into(), Acks::fixed(5));
         assert_eq!((quorum.acks, quorum.reached(u64::from)), (2, 10));
-        assert_eq!(quorum.wanted_acks, 5);
+        assert_eq!(quorum.wanted_acks(), 5);
+    }
+
+    #[test]
+    fn a_majority_can_spare_any_minority() {
+        for count in 2..10usize {
+            let quorum = Quorum::new((0..count).collect(), Acks::MAJORITY);
+            assert_eq!((quorum.acks, quorum.spare_members()), (count / 2, (count - 1) / 2));
+        }
     }
 }

@@ -36,6 +36,9 @@
 //!    such a member counts only after the lease has ended, or after that primary has promised, too
 //!    (\[Raft\] 6.4.1). A restart forgets a grant, but a restarted member counts only after it has
 //!    made a new grant, or together with all other members. A primary is always one of these.
+//! 8. **Voters.** A candidate needs the votes of the majority of each list with three or more
+//!    members. For a shorter list, it needs the majority of the cluster's primaries. So two
+//!    candidates with the same list share a voter. A list gets its third member in an election.
 //!
 //! With N = 0, the list of members is empty. Then an election needs only the votes, as in Redis.
 //!
@@ -50,9 +53,8 @@
 //! | `position.rs`, `members.rs` | terms, positions and quorums |
 //! | `candidate.rs` | counts promises |
 //! | `primary.rs` | the commit point, the lease, and changes of the members |
-//! | `voter.rs` | what the primaries of the cluster check before they vote |
-//! | `pacemaker.rs` | when a member sends its status, and when it stands. Safety does not need it.
-//! |
+//! | `voter.rs` | who votes, and what a voter checks |
+//! | `pacemaker.rs` | when a member sends its status, and when it stands. Not needed for safety. |
 
 mod candidate;
 mod members;
@@ -67,7 +69,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 use self::candidate::Candidate;
 pub use self::candidate::Demand;
-pub use self::members::{Lists, Members, Proposal, Quorum, Version};
+pub use self::members::{Acks, Lists, Members, Proposal, Quorum, Version};
 pub use self::pacemaker::{LEASE_MS_MAX, Outlook, Pacemaker, Timing};
 pub use self::position::{Position, Term};
 use self::primary::Primary;
@@ -118,6 +120,13 @@ pub struct Status<Id: Ord> {
     /// The lease that the sender has granted, if it has not ended.
     pub grant: Option<Grant<Id>>,
     pub role: Claim,
+}
+
+impl<Id: Ord> Status<Id> {
+    /// Whether the sender is a primary that has committed the mark of its term.
+    pub fn has_commit(&self) -> bool {
+        matches!(self.role, Claim::Primary { commit: Some(_), .. })
+    }
 }
 
 /// The role of the sender of a [`Status`].

@@ -30,7 +30,12 @@ pub struct Timing {
 
 impl Timing {
     pub fn new(node_timeout_ms: u64) -> Timing {
-        let lease_ms = (node_timeout_ms / 4 * 3).clamp(4 * URGENT_MS, LEASE_MS_MAX);
+        Timing::of_lease(node_timeout_ms / 4 * 3)
+    }
+
+    /// The times for the possible lease that is nearest to `lease_ms`.
+    pub fn of_lease(lease_ms: u64) -> Timing {
+        let lease_ms = lease_ms.clamp(4 * URGENT_MS, LEASE_MS_MAX);
         let renewal_ms = (lease_ms / 4).min(1000);
         Timing { lease_ms, renewal_ms, patience_ms: (2 * renewal_ms).max(RANK_MS) }
     }
@@ -38,7 +43,8 @@ impl Timing {
 
 /// What the cluster knows about the shard at one moment.
 pub struct Outlook<'a, Id: Ord> {
-    /// Whether the majority of the primaries has found the shard's primary to be down.
+    /// Whether the shard's primary is down, or cannot commit writes. A primary that knows this of
+    /// itself does not stand against another member.
     pub has_primary_failed: bool,
     /// Whether another member has got votes for a later term. It may never say so itself.
     pub may_be_replaced: bool,
@@ -87,8 +93,7 @@ impl<Id: Ord> Default for Pacemaker<Id> {
 fn essence<Id: Copy + Ord>(status: &Status<Id>) -> impl Eq + use<Id> {
     let role = std::mem::discriminant(&status.role);
     // Replicas serve no reads until they know the first commit point of a term.
-    let has_commit = matches!(status.role, Claim::Primary { commit: Some(_), .. });
-    let progress = (status.position.is_some(), status.is_complete, has_commit);
+    let progress = (status.position.is_some(), status.is_complete, status.has_commit());
     (status.term, status.promised, status.members.version, role, progress)
 }
 
@@ -120,6 +125,12 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
 
     pub fn forget(&mut self, node: Id) {
         self.peers.remove(&node);
+    }
+
+    /// Whether the last status of `node` has named the members of `quorum`.
+    pub fn has_named(&self, node: Id, quorum: &Quorum<Id>) -> bool {
+        let heard = self.peers.get(&node).and_then(|peer| peer.heard.as_ref());
+        heard.is_some_and(|(status, _)| status.members.current.members == quorum.members)
     }
 
     /// Whether a node waits for a commit that has happened.
@@ -195,9 +206,14 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         let delay_ms = match shard.is_primary() {
             true if shard.members().current.needs_votes_for(wanted) => 0,
             true => timing.patience_ms,
-            false => self.rank(shard, outlook) * RANK_MS,
+            false if (outlook.may_stand)(shard.me) => self.rank(shard, outlook) * RANK_MS,
+            // Another member may win without this one.
+            false => RANK_MS,
         };
-        let has_rival = self.has_rival(shard, timing, now_ms);
+        let gives_way = shard.is_primary()
+            && outlook.has_primary_failed
+            && self.recent(timing, now_ms).any(|(_, status)| status.role == Claim::Candidate);
+        let has_rival = gives_way || self.has_rival(shard, timing, now_ms);
         let promise = |member| self.promise(member, shard, outlook);
         let can_win = shard.position.is_some()
             && outlook.reaches_voters
@@ -216,13 +232,19 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
             .any(|(_, status)| status.role == Claim::Candidate && status.position >= shard.position)
     }
 
-    /// Whether the primary runs, but lacks data that no member with the right to stand has.
+    /// Whether members with the right to stand answer, but each of them lacks data that this member
+    /// has. Then this member wins, so that they get the data, and hands over.
     fn is_last_resort(&self, shard: &Shard<Id>, outlook: &Outlook<'_, Id>) -> bool {
-        let recent = || self.recent(outlook.timing, outlook.now_ms);
-        let is_behind =
-            |status: &Status<Id>| status.position.is_some_and(|it| Some(it) < shard.position);
-        recent().any(|(node, _)| shard.term.is_some_and(|term| term.primary == node))
-            && recent().all(|(node, status)| !(outlook.may_stand)(node) || is_behind(status))
+        let mut positions = self.competitors(outlook).map(|(_, status)| status.position).peekable();
+        positions.peek().is_some() && positions.all(|it| it.is_some() && it < shard.position)
+    }
+
+    /// The recent statuses of the members that may stand.
+    fn competitors(&self, outlook: &Outlook<'_, Id>) -> impl Iterator<Item = (Id, &Status<Id>)> {
+        self.recent(outlook.timing, outlook.now_ms).filter(|&(node, status)| {
+            // The status of a primary that has just failed is still recent.
+            (outlook.may_stand)(node) && !matches!(status.role, Claim::Primary { .. })
+        })
     }
 
     fn needs_election(&self, shard: &Shard<Id>, outlook: &Outlook<'_, Id>) -> bool {
@@ -267,11 +289,7 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
             (position, Some(node) == primary, Reverse(node))
         };
         let own = merit(shard.me, shard.position);
-        let is_before = |&(node, status): &(Id, &Status<Id>)| {
-            // The status of a primary that has just failed is still recent.
-            let is_serving = matches!(status.role, Claim::Primary { .. });
-            !is_serving && (outlook.may_stand)(node) && merit(node, status.position) > own
-        };
-        self.recent(outlook.timing, outlook.now_ms).filter(is_before).count() as u64
+        let merits = self.competitors(outlook).map(|(node, status)| merit(node, status.position));
+        merits.filter(|&other| other > own).count() as u64
     }
 }

@@ -1,6 +1,6 @@
-//! What a primary of the cluster remembers about the elections in one shard. The majority of the
-//! primaries stands in for a quorum that has lost too many members to change its own list.
-//! A cluster with too few primaries lets the members themselves be the voters.
+//! What a voter remembers about the elections in one shard. The voters of a list with three or more
+//! members are these members. The primaries of the cluster vote for a shorter list, so that such a
+//! list can still be replaced after the loss of a member.
 
 use std::collections::BTreeSet;
 
@@ -17,22 +17,28 @@ pub fn is_majority<Id: Copy>(voters: &BTreeSet<Id>, counts: impl Fn(Id) -> bool)
 }
 
 impl<Id: Copy + Ord> Lists<Id> {
-    /// Whether the members are enough to be the voters.
-    pub fn has_own_voters(&self) -> bool {
-        self.members.current.members.len() >= VOTERS_MIN
+    /// Whether an election needs the votes of the primaries, because a list is too short.
+    pub fn needs_primaries(&self) -> bool {
+        !self.electing().all(Quorum::has_own_voters)
     }
 }
 
 impl<Id: Copy + Ord> Shard<Id> {
-    /// Whether `counts` accepts the majority of each quorum. If it accepts all running nodes of
-    /// the shard (`hears_all`), the members that have neither departed nor left are enough, too.
-    pub fn has_majority(&self, counts: impl Fn(Id) -> bool, hears_all: bool) -> bool {
+    /// Whether `counts` accepts the majority of each quorum with at least `members_min` members.
+    /// If it accepts all running nodes of the shard (`hears_all`), the members that have neither
+    /// departed nor left are enough, too.
+    pub fn has_majority(
+        &self,
+        members_min: usize,
+        counts: impl Fn(Id) -> bool,
+        hears_all: impl Fn() -> bool,
+    ) -> bool {
         let is_settled = |&member: &Id| {
             counts(member) || self.saved.departed.contains(&member) || self.is_stranger(member)
         };
-        self.saved.lists.electing().filter(|quorum| !quorum.is_empty()).all(|quorum| {
-            is_majority(&quorum.members, &counts)
-                || hears_all && quorum.members.iter().all(is_settled)
+        let lists = self.saved.lists.electing().map(|quorum| &quorum.members);
+        lists.filter(|members| members.len() >= members_min).all(|members| {
+            is_majority(members, &counts) || members.iter().all(is_settled) && hears_all()
         })
     }
 }
@@ -126,6 +132,7 @@ impl<Id: Copy + Ord> Voter<Id> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::Acks;
     use super::*;
 
     fn ballot(epoch: u64, quorum: Option<Quorum<u8>>, is_forced: bool) -> Ballot<u8> {
@@ -136,7 +143,10 @@ mod tests {
     #[test]
     fn force_ignores_the_lists_but_not_the_terms() {
         let mut voter = Voter::default();
-        assert_eq!(voter.vote(&ballot(2, Some(Quorum::new([0, 1].into(), 1)), false)), Ok(()));
+        assert_eq!(
+            voter.vote(&ballot(2, Some(Quorum::new([0, 1].into(), Acks::fixed(1))), false)),
+            Ok(())
+        );
         assert_eq!(voter.vote(&ballot(3, None, false)), Err(Refusal::OldLists));
         assert_eq!(voter.vote(&ballot(1, None, true)), Err(Refusal::OldTerm));
         assert_eq!(voter.vote(&ballot(3, None, true)), Ok(()));

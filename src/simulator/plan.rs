@@ -49,11 +49,11 @@ pub enum Topology {
     /// A primary with replicas, without failover.
     Replicas,
     Cluster,
-    /// A cluster with `min-replicas-to-ack 1`.
+    /// A cluster with `min-replicas-to-ack`.
     Quorum,
     /// A failover group of three or five nodes.
     Group,
-    /// The same with `min-replicas-to-ack 1`.
+    /// The same with `min-replicas-to-ack`.
     QuorumGroup,
 }
 
@@ -122,6 +122,10 @@ pub struct Plan {
     network: Conditions,
     /// Whether a shard that has given its last slot away stays, and does not join the new owner.
     keeps_empty_shard: bool,
+    /// `min-replicas-to-ack`
+    acks: &'static str,
+    /// A node of a group with `replica-priority 0`.
+    backup: Option<HostId>,
 }
 
 pub fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
@@ -202,6 +206,8 @@ impl Plan {
             surroundings,
             network,
             keeps_empty_shard: faults.contains(&Fault::Scale) && rng.below(3) > 0,
+            acks: if topology.has_quorum() { pick(rng, &["1", "majority"]) } else { "0" },
+            backup: (topology == Topology::QuorumGroup && rng.below(4) == 0).then_some(1),
             faults,
         }
     }
@@ -261,6 +267,9 @@ impl Plan {
             lines.push(format!("replicaof host-0 {PORT}"));
         }
         lines.extend(self.autopilot.map(|it| it.directives(self.topology, node)));
+        if self.backup == Some(node) {
+            lines.push("replica-priority 0".into());
+        }
         if self.keeps_empty_shard {
             lines.push("cluster-allow-replica-migration no".into());
         }
@@ -275,7 +284,7 @@ impl Plan {
             "cluster-node-timeout {}\nmin-replicas-to-ack {}\n\
              cluster-replica-validity-factor 0\ncluster-require-full-coverage no",
             self.timeout.as_millis(),
-            usize::from(self.topology.has_quorum())
+            self.acks
         )
     }
 

@@ -7,14 +7,13 @@ use std::time::Duration;
 use super::faults::{Fault, Faults};
 use super::history::{Anomaly, Finding};
 use super::plan::{Plan, pick};
-use super::{Connection, Nodes, address, healing, ms, sleep};
+use super::{Connection, Nodes, address, ask, healing, ms, sleep, spawn};
 use crate::base::rng::Rng;
-use crate::cluster::{Cluster, Node, NodeFlags, SlotSet};
+use crate::cluster::{Cluster, Node, NodeFlags};
 use crate::io::simulated::{self, HostId};
 use crate::keyspace::Slot;
 
-/// The faults of one node during which service is promised. All other faults may stop a shard for
-/// as long as they last, and only the checks of safety and of healing apply to them.
+/// The faults of one node during which service is promised.
 const SURVIVED: &[Fault] = &[
     Fault::Kill,
     Fault::PowerLoss,
@@ -28,6 +27,20 @@ const SURVIVED: &[Fault] = &[
     Fault::ClockLeap,
 ];
 
+/// The faults that leave a node answering. With members or seeds, service is promised during these,
+/// too.
+const STALLS: &[Fault] = &[
+    Fault::FullDisk,
+    Fault::FailingDisk,
+    Fault::SlowDisk,
+    Fault::EndlessScript,
+    Fault::PartialIsolation,
+    Fault::CutLink,
+];
+
+/// More bytes than a full disk of the simulator has left.
+const FILLER_BYTES: usize = 2100;
+
 /// The time without service may be this many node timeouts, and [`ELECTION`].
 const TIMEOUTS: u32 = 3;
 /// The delays of an election do not depend on the node timeout. This is enough for a second try.
@@ -38,18 +51,21 @@ const ROUNDS: u32 = 3;
 /// A shard with slots, as its primary sees it.
 struct Shard {
     primary: HostId,
-    slots: SlotSet,
+    /// A key in one of the slots.
+    key: String,
     /// The number of nodes, the primary included.
     size: usize,
 }
 
 fn shards(nodes: &Nodes) -> Vec<Shard> {
     let describe = |primary, cluster: &Cluster| {
-        let slots = cluster.slots().owned_by(cluster.myself()).filter(|it| !it.is_empty())?.clone();
+        let slots = cluster.slots().owned_by(cluster.myself()).filter(|it| !it.is_empty())?;
+        let mut keys = (0..).map(|number| format!("probe{number}"));
+        let key = keys.find(|key| slots.contains(Slot::of_key(key.as_bytes())))?;
         let is_replica =
             |node: &Node| node.replica_of == Some(cluster.myself()) && !node.is(NodeFlags::NOADDR);
         let size = 1 + cluster.peers.nodes.iter().filter(|(_, node)| is_replica(node)).count();
-        Some(Shard { primary, slots, size })
+        Some(Shard { primary, key, size })
     };
     let shard = |node| nodes.look(node, |it| describe(node, it.core.cluster.as_ref()?))?;
     nodes.deployed().into_iter().filter_map(shard).collect()
@@ -67,6 +83,14 @@ fn dispensable(nodes: &Nodes, plan: &Plan, shards: &[Shard]) -> Vec<HostId> {
     nodes.deployed().into_iter().filter(|&node| !is_needed(node)).collect()
 }
 
+/// The longest time for which a replica tolerates a stalled primary. Earlier faults may have
+/// doubled it.
+fn stall_wait(nodes: &Nodes) -> Duration {
+    let wait_ms = |cluster: &Cluster| cluster.role.stall_wait_ms(&cluster.settings);
+    let of_node = |node| nodes.look(node, |it| it.core.cluster.as_deref().map(wait_ms))?;
+    ms(nodes.deployed().into_iter().filter_map(of_node).max().unwrap_or(0))
+}
+
 /// Strikes a healed cluster with one fault. Does nothing if the cluster can spare no node.
 pub async fn check(
     nodes: &Nodes,
@@ -77,26 +101,33 @@ pub async fn check(
     // A replica that has just got its copy becomes a member.
     sleep(plan.timeout).await;
     let shards = shards(nodes);
+    let stalls = if plan.topology.has_quorum() || plan.autopilot.is_some() { STALLS } else { &[] };
     let mut choices = Vec::new();
     for node in dispensable(nodes, plan, &shards) {
         let weight = if shards.iter().any(|shard| shard.primary == node) { 4 } else { 1 };
-        for &fault in SURVIVED.iter().filter(|&&fault| faults.may_strike(fault, node)) {
+        for &fault in SURVIVED.iter().chain(stalls).filter(|&&fault| faults.may_strike(fault, node))
+        {
             choices.extend(vec![(fault, node); weight]);
         }
     }
     if choices.is_empty() {
         return Ok(());
     }
-    let ((fault, node), limit) = (pick(rng, &choices), plan.timeout * TIMEOUTS + ELECTION);
+    let (fault, node) = pick(rng, &choices);
+    let doubled = if STALLS.contains(&fault) { stall_wait(nodes) } else { Duration::ZERO };
+    let limit = plan.timeout * TIMEOUTS + ELECTION + doubled.saturating_sub(plan.timeout);
     simulated::trace(format_args!("!! the only fault is {fault:?} of node {node}"));
     faults.strike_alone(fault, node, limit + plan.timeout, rng);
+    for &Shard { primary, ref key, .. } in &shards {
+        // Only a write shows that the disk is full.
+        let request = format!("SET {key} {}", "x".repeat(FILLER_BYTES));
+        spawn(async move { _ = ask(primary, &request).await });
+    }
     sleep(limit).await;
     let mut asked = nodes.deployed();
     // The node with the fault may not answer, so it comes last.
     asked.sort_by_key(|&it| it == node);
-    for Shard { primary, slots, .. } in shards {
-        let mut keys = (0..).map(|number| format!("probe{number}"));
-        let key = keys.find(|key| slots.contains(Slot::of_key(key.as_bytes()))).expect("a key");
+    for Shard { primary, key, .. } in shards {
         if !is_served(&asked, &key, plan.timeout / ROUNDS).await {
             let evidence = format!(
                 "{limit:?} after {fault:?} of node {node}, nobody serves for node {primary}{}",

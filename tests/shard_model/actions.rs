@@ -1,9 +1,10 @@
 //! Everything that can happen next. A message that no action delivers is lost.
 
 use crate::Id;
+use crate::electorate::Electorate;
 use crate::log::Log;
 use crate::node::{Event, Life, Message, Node};
-use crate::shard::Quorum;
+use crate::shard::{Ballot, Quorum};
 use crate::shared::Shared;
 use crate::world::{Action, Letter, State, World};
 
@@ -54,7 +55,7 @@ impl Choices<'_> {
     fn deliver(&mut self, Letter { message, to }: Letter) {
         if let Message::Ballot(ballot) = &*message {
             for voter in 0..self.world.bounds.voters() {
-                if !self.can_vote(voter) {
+                if !self.can_vote(voter, ballot) {
                     continue;
                 }
                 self.actions.push(Action::Ask(voter, message));
@@ -72,13 +73,17 @@ impl Choices<'_> {
         }
     }
 
-    fn can_vote(&self, voter: u8) -> bool {
+    fn can_vote(&self, voter: u8, ballot: &Ballot<Id>) -> bool {
         let bounds = self.world.bounds;
+        if !bounds.electorate.asks(voter, ballot) {
+            return false;
+        }
         if bounds.is_in_shard(voter) {
             return voter < bounds.nodes() && self.state.node(voter).life == Life::Running;
         }
         let has_voted = |it: u8| self.state.voters[it as usize].voted.is_some();
-        !(0..bounds.voters()).any(|it| bounds.is_in_shard(it) && has_voted(it))
+        bounds.electorate != Electorate::Survivors
+            || !(0..bounds.voters()).any(|it| bounds.is_in_shard(it) && has_voted(it))
     }
 
     fn running(&mut self, node: &Node) {
@@ -110,10 +115,12 @@ impl Choices<'_> {
         self.fail(node);
     }
 
-    /// A node of a group asks itself first.
+    /// A node that is a voter asks itself first.
     fn collect_votes(&mut self, node: &Node, message: Shared<Message>) {
         let bounds = self.world.bounds;
-        if bounds.is_group()
+        let Message::Ballot(ballot) = &*message else { unreachable!("not a ballot") };
+        let is_voter = bounds.electorate == Electorate::Cluster && self.can_vote(node.id, ballot);
+        if (is_voter || bounds.is_group())
             && node.votes >> node.id & 1 == 0
             && self.world.verdict(self.state, node.id, message).1.is_ok()
         {

@@ -1,7 +1,8 @@
 //! The limits of a search.
 
-use crate::electorate::{Electorate, LOST_VOTER};
+use crate::electorate::{Electorate, OUTER_VOTER};
 use crate::opening::Opening;
+use crate::shard::Acks;
 
 /// How often each thing may happen in one run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -45,6 +46,10 @@ pub struct Bounds {
     pub acks: u8,
     /// A list may have this many members too few for the N that it wants.
     pub lacking: u8,
+    /// With 1, each list has the N of `min-replicas-to-ack majority`.
+    pub majority: u8,
+    /// So many of the last nodes must not lead. Only the healing depends on that.
+    pub backups: u8,
     pub electorate: Electorate,
     /// How many old messages the network holds at the same time: 0, 1 or 2.
     pub late: u8,
@@ -64,6 +69,8 @@ impl Bounds {
                 ("opening", "outsider") => bounds.opening = Opening::Outsider,
                 ("opening", "emptied") => bounds.opening = Opening::Emptied,
                 ("opening", "moved") => bounds.opening = Opening::Moved,
+                ("opening", "grown") => bounds.opening = Opening::Grown,
+                ("voters", "cluster") => bounds.electorate = Electorate::Cluster,
                 ("voters", "group") => bounds.electorate = Electorate::Group,
                 ("voters", "minority") => bounds.electorate = Electorate::Minority,
                 ("voters", "survivors") => bounds.electorate = Electorate::Survivors,
@@ -74,11 +81,15 @@ impl Bounds {
             }
         }
         assert!(
-            bounds.nodes() <= 4 && bounds.voters() <= 4 && bounds.late <= 2,
+            bounds.nodes() <= 4 && bounds.voters() <= 5 && bounds.late <= 2,
             "too large: {text}"
         );
-        assert!(bounds.electorate != Electorate::Survivors || bounds.nodes() <= LOST_VOTER);
         bounds
+    }
+
+    /// The value of `min-replicas-to-ack` at the start and at the end.
+    pub fn wanted(&self) -> Acks {
+        if self.majority > 0 { Acks::MAJORITY } else { Acks::fixed(self.acks.into()) }
     }
 
     pub fn nodes(&self) -> u8 {
@@ -89,7 +100,7 @@ impl Bounds {
         match self.electorate {
             Electorate::Primaries(voters) => voters,
             Electorate::Group | Electorate::Minority => self.nodes(),
-            Electorate::Survivors => LOST_VOTER + 1,
+            Electorate::Cluster | Electorate::Survivors => OUTER_VOTER + 1,
         }
     }
 
@@ -100,7 +111,7 @@ impl Bounds {
 
     /// Whether a voter is the node of the shard with the same number.
     pub fn is_in_shard(&self, voter: u8) -> bool {
-        self.is_group() || self.electorate == Electorate::Survivors && voter != LOST_VOTER
+        !matches!(self.electorate, Electorate::Primaries(_)) && voter != OUTER_VOTER
     }
 
     pub fn lease_ticks(&self) -> u64 {
@@ -113,6 +124,8 @@ impl Bounds {
             "spares" => &mut self.spares,
             "acks" => &mut self.acks,
             "lacking" => &mut self.lacking,
+            "majority" => &mut self.majority,
+            "backups" => &mut self.backups,
             "late" => &mut self.late,
             "slow" => &mut self.slow,
             "terms" => &mut self.budget.terms,

@@ -60,7 +60,7 @@ impl Run {
     fn new(state: &State, bounds: &Bounds) -> Run {
         let nodes = state.nodes[..bounds.nodes().into()].iter().map(|node| Node::clone(node));
         let (running, gone): (Vec<_>, Vec<_>) = nodes.partition(|it| it.life == Life::Running);
-        let wanted = Quorum::new(running.iter().map(|node| node.id).collect(), bounds.acks.into());
+        let wanted = Quorum::new(running.iter().map(|node| node.id).collect(), bounds.wanted());
         let member = |node| Member { node, pacemaker: Pacemaker::default(), stood_ms: 0 };
         Run {
             members: running.into_iter().map(member).collect(),
@@ -84,7 +84,7 @@ impl Run {
         let has_lost_majority = self.gone.len() >= self.members.len();
         let lacks_voters = |Member { node, .. }: &Member| {
             let lists = &node.shard.saved().lists;
-            has_lost_primary && !lists.has_own_voters()
+            has_lost_primary && !lists.members.current.has_own_voters()
                 || has_lost_majority && lists.members.current.is_empty()
         };
         self.bounds.is_group() && self.members.iter().any(lacks_voters)
@@ -153,7 +153,9 @@ impl Run {
             has_primary_failed: !self.wanted.members.contains(&self.term.primary),
             may_be_replaced: false,
             reaches_voters: true,
-            may_stand: &|_| true,
+            may_stand: &|id| {
+                id + self.bounds.backups < self.bounds.nodes() || id == self.term.primary
+            },
             has_left: &|id| self.gone.iter().any(|it| it.id == id && it.life != Life::Dead),
             wanted: &self.wanted,
             timing: Timing::new(NODE_TIMEOUT_MS),
@@ -173,7 +175,9 @@ impl Run {
         for (number, voter) in (0..).zip(&mut self.voters) {
             let host = self.members.iter().map(|it| &it.node).find(|node| node.id == number);
             let host = host.filter(|_| self.bounds.is_in_shard(number));
-            if host.is_none() && !matches!(self.bounds.electorate, Electorate::Primaries(_)) {
+            let is_lost =
+                self.bounds.is_in_shard(number) || self.bounds.electorate == Electorate::Survivors;
+            if host.is_none() && is_lost || !self.bounds.electorate.asks(number, &ballot) {
                 continue;
             }
             let answer = electorate::vote(self.bounds.electorate, voter, host, &ballot);

@@ -97,7 +97,7 @@ fn three_members_fail_over() {
 fn members_come_and_go() {
     let sights = [Failover, JointChange, VotedChange];
     exhaust("members=2 terms=1 writes=1 changes=1 departures=1", &sights);
-    exhaust("members=2 spares=1 writes=1 changes=1", &[CommittedWrite, JointChange]);
+    exhaust("members=3 spares=1 writes=1 changes=1", &[CommittedWrite, JointChange]);
     exhaust("members=3 terms=1 writes=1 departures=1 returns=1", &[Failover]);
     exhaust("spares=2 terms=2 writes=1 changes=1", &[]);
 }
@@ -127,6 +127,18 @@ fn a_group_of_three_elects_by_itself() {
 fn a_group_changes_its_members() {
     exhaust("voters=group members=2 terms=2 changes=1", &[VotedChange]);
     exhaust("voters=group members=3 spares=1 opening=moved terms=2", &[]);
+}
+
+#[test]
+fn three_members_elect_without_the_primaries() {
+    exhaust("voters=cluster members=3 terms=1 writes=1", &[Failover]);
+    exhaust("voters=cluster majority=1 members=2 spares=1 terms=1 changes=1", &[VotedChange]);
+    exhaust("voters=cluster majority=1 members=3 terms=1 changes=1", &[VotedChange]);
+}
+
+#[test]
+fn a_member_that_must_not_lead_blocks_no_election() {
+    exhaust("members=3 backups=1 writes=1 departures=1", &[CommittedWrite]);
 }
 
 #[test]

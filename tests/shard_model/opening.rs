@@ -4,8 +4,9 @@
 use std::ops::Range;
 
 use crate::Id;
-use crate::node::Event;
-use crate::shard::Quorum;
+use crate::electorate::Electorate;
+use crate::node::{Event, Message};
+use crate::shard::{Acks, Quorum};
 use crate::shared::Shared;
 use crate::world::{Action, State, World};
 
@@ -23,6 +24,8 @@ pub enum Opening {
     /// Then node 3 takes the place of nodes 1 and 2. Node 2 knows nothing of this. Nodes 0 and 1
     /// die.
     Moved,
+    /// Then node 2 becomes the third member, and later the only one. Node 3 knows nothing of this.
+    Grown,
 }
 
 struct Script<'a> {
@@ -38,8 +41,9 @@ pub fn first_state(world: &mut World) -> State {
     script.spread(0, 1..bounds.members);
     match bounds.opening {
         Opening::Plain => {}
-        Opening::Replaced => script.replace(),
+        Opening::Replaced => script.change_to(script.quorum([0, 2])),
         Opening::Emptied => script.empty(),
+        Opening::Grown => script.grow(),
         Opening::Moved => script.move_on(),
         Opening::Outsider => {
             script.spread(0, 2..3);
@@ -53,7 +57,7 @@ pub fn first_state(world: &mut World) -> State {
 
 impl Script<'_> {
     fn quorum(&self, members: impl IntoIterator<Item = Id>) -> Shared<Quorum<Id>> {
-        self.find(Quorum::new(members.into_iter().collect(), self.world.bounds.acks.into()))
+        self.find(Quorum::new(members.into_iter().collect(), self.world.bounds.wanted()))
     }
 
     fn find(&self, wanted: Quorum<Id>) -> Shared<Quorum<Id>> {
@@ -84,10 +88,12 @@ impl Script<'_> {
         self.run(id, Event::Stand { epoch, quorum, now: 0 });
         asked.clone().for_each(|other| self.talk(id, other));
         let ballot = self.world.outbox(&self.state, id).1.unwrap();
+        let Message::Ballot(content) = &*ballot else { unreachable!("not a ballot") };
         let bounds = self.world.bounds;
         for voter in 0..bounds.voters() {
             let is_asked = asked.is_empty() || voter == id || asked.contains(&voter);
-            if !bounds.is_in_shard(voter) || bounds.is_group() && is_asked {
+            let is_member = is_asked && bounds.electorate != Electorate::Survivors;
+            if (!bounds.is_in_shard(voter) || is_member) && bounds.electorate.asks(voter, content) {
                 self.act(Action::Ask(voter, ballot));
             }
         }
@@ -124,9 +130,17 @@ impl Script<'_> {
         [1, 0].into_iter().for_each(|id| self.act(Action::At(id, Event::Die)));
     }
 
-    fn replace(&mut self) {
-        let (nodes, wanted) = (self.world.bounds.nodes(), self.quorum([0, 2]));
-        self.spread(0, 2..nodes);
+    fn grow(&mut self) {
+        self.change_to(self.quorum(0..3));
+        self.spread(0, 1..2);
+        let alone = self.find(Quorum::new([2].into(), Acks::default()));
+        self.elect(2, Some(alone), 0..2);
+        self.run(2, Event::Change(alone));
+    }
+
+    /// Node 0 changes a list of two members. Of the other nodes, only node 2 hears of the end.
+    fn change_to(&mut self, wanted: Shared<Quorum<Id>>) {
+        self.spread(0, 2..self.world.bounds.nodes());
         self.run(0, Event::Change(wanted));
         if self.state.node(0).shard.members().current != *wanted {
             self.elect(0, Some(wanted), 1..2);

@@ -14,7 +14,8 @@ use crate::shared::{Map, fingerprint};
 use crate::world::{Action, State, World};
 use crate::{Id, actions, healing, opening};
 
-/// A healing run costs as much as some hundred states. It starts from one of so many states.
+/// A healing run costs as much as some hundred states. It starts from one of so many states,
+/// unless the bounds are about healing.
 const HEALING_PERIOD: usize = 499;
 const WALK_STEPS: usize = 64;
 
@@ -78,7 +79,7 @@ impl Search {
         let mut queue = VecDeque::from([self.first]);
         let mut number = 0;
         while let Some(state) = queue.pop_front() {
-            if number % HEALING_PERIOD == 0
+            if (number % HEALING_PERIOD == 0 || self.world.bounds.backups > 0)
                 && let Err(violation) = healing::heal(&state, &self.world.bounds)
             {
                 self.fail(violation, &path(&origins, number));

@@ -5,13 +5,13 @@ use crate::bounds::{Bounds, Budget};
 use crate::electorate::{self, Electorate};
 use crate::history::{History, Violation};
 use crate::node::{Event, Life, Message, Node};
-use crate::shard::{Claim, Quorum, Refusal, Status, Term, Voter};
+use crate::shard::{Acks, Claim, Quorum, Refusal, Status, Term, Voter};
 use crate::shared::{Map, Pool, Shared, fingerprint};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct State {
     pub nodes: [Shared<Node>; 4],
-    pub voters: [Shared<Voter<Id>>; 4],
+    pub voters: [Shared<Voter<Id>>; 5],
     pub history: Shared<History>,
     pub late: [Option<Letter>; 2],
     /// What is left.
@@ -117,9 +117,11 @@ impl World {
         let mut quorums = Vec::new();
         for bits in 0..1u8 << bounds.nodes() {
             let lacking = if bits == 0 { 0 } else { u32::from(bounds.lacking) };
-            for acks in 0..bits.count_ones().max(1) + lacking {
+            let fixed = (0..bits.count_ones().max(1) + lacking).map(|it| Acks::fixed(it as usize));
+            let is_majority = bounds.majority > 0 && bits != 0;
+            for acks in if is_majority { vec![Acks::MAJORITY] } else { fixed.collect() } {
                 let members = (0..bounds.nodes()).filter(|id| bits >> id & 1 == 1).collect();
-                quorums.push(pool.share(Quorum::new(members, acks as usize)));
+                quorums.push(pool.share(Quorum::new(members, acks)));
             }
         }
         World { bounds, quorums, ..World::default() }
@@ -129,10 +131,10 @@ impl World {
     pub fn empty_state(&mut self) -> State {
         State {
             nodes: [0, 1, 2, 3].map(|id| self.nodes.share(Node::new(id))),
-            voters: [self.voters.share(Voter::default()); 4],
+            voters: [self.voters.share(Voter::default()); 5],
             history: self.histories.share(History::default()),
             late: [None; 2],
-            budget: Budget { terms: 3, changes: 2, departures: 2, ..Budget::default() },
+            budget: Budget { terms: 3, changes: 4, departures: 2, ..Budget::default() },
             epochs: 0,
             now: 0,
         }
@@ -161,7 +163,10 @@ impl World {
                     return Ok(None);
                 }
                 state.pay(&old.node(id), event);
-                if event == Event::Die && self.bounds.is_group() {
+                if event == Event::Die
+                    && self.bounds.is_in_shard(id)
+                    && self.bounds.electorate != Electorate::Survivors
+                {
                     state.voters[id as usize] = self.voters.share(Voter::default());
                 }
                 if is_start {
@@ -230,7 +235,8 @@ impl World {
         let (next, answer) = self.verdict(state, voter, it);
         state.voters[voter as usize] = next;
         let id = ballot.term.primary;
-        let is_survivor = self.bounds.is_in_shard(voter) && !self.bounds.is_group();
+        let is_survivor =
+            self.bounds.is_in_shard(voter) && self.bounds.electorate == Electorate::Survivors;
         if answer.is_ok() && is_survivor && voter != id {
             self.step(state, voter, Event::EndCandidacy)?;
         }

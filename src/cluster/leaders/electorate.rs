@@ -4,11 +4,12 @@
 //! primaries, which cannot replace a failed one. There, a shard of at least three nodes elects with
 //! the votes of its own nodes. These nodes follow the same rules as other voters (`vote.rs`).
 //!
-//! In a shard with members, a candidate needs the majority of each quorum that it knows. A quorum
-//! is dropped only with the votes of its own majority. So a candidate with old quorums meets a
-//! voter that knows the next ones (Ongaro, "Consensus: Bridging Theory and Practice", 4.3).
-//! This holds for two members, too. Each of them may believe that it is the only primary, so the
-//! vote of the primary is not enough.
+//! In a shard with members, a candidate needs the majority of each list with three or more members,
+//! however many shards there are. A list is dropped only with the votes of its own majority. So a
+//! candidate with old lists meets a voter that knows the next ones (Ongaro, "Consensus: Bridging
+//! Theory and Practice", 4.3). The primaries vote, too, if a list is shorter or a node is foreign.
+//! In a small cluster, a list of two needs both members. Each of them may believe that it is the
+//! only primary, so the vote of the primary is not enough.
 //!
 //! Voters that have lost their volumes never vote again (`peers/succession.rs`). If the others are
 //! no majority, a shard with members needs the votes of all *survivors* instead: of each node
@@ -19,7 +20,7 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::{NodeFlags, NodeId, NodeIndex, Nodes, Routing, State};
-use crate::shard::{Shard, VOTERS_MIN, is_majority};
+use crate::shard::{Quorum, Shard, VOTERS_MIN, is_majority};
 
 /// The voters for one shard.
 enum Voters {
@@ -70,7 +71,7 @@ impl<'a> Electorate<'a> {
         } else if lists.members.current.is_empty() {
             let nodes = self.nodes_beside(self.nodes.myself());
             if nodes.len() < VOTERS_MIN { Voters::Primaries } else { Voters::Nodes(nodes) }
-        } else if lists.has_own_voters() {
+        } else if lists.members.current.has_own_voters() {
             Voters::Members
         } else {
             Voters::Primaries
@@ -82,7 +83,16 @@ impl<'a> Electorate<'a> {
         !matches!(self.voters(), Voters::Primaries)
     }
 
-    /// Whether the nodes that `counts` accepts are a majority of the voters for this node's shard.
+    /// Whether the members of this node's shard elect without any other node.
+    pub fn members_elect(&self) -> bool {
+        if self.is_small() {
+            return matches!(self.voters(), Voters::Members);
+        }
+        !self.shard.saved().lists.needs_primaries() && !self.nodes.need_redis_rules()
+    }
+
+    /// Whether `counts` accepts the majority of the primaries, or in a small cluster the majority
+    /// of the nodes that vote in their place.
     pub fn has_majority(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
         match self.voters() {
@@ -90,20 +100,21 @@ impl<'a> Electorate<'a> {
                 let voters = self.nodes.iter().filter(|&(it, _)| self.is_voter(it) && counts(it));
                 voters.count() >= self.majority().min(self.routing.size())
             }
-            Voters::Members => self.members_agree(&counts),
-            Voters::Nodes(nodes) => is_majority(&nodes, counts_id) && self.members_agree(&counts),
+            Voters::Members => self.lists_agree(&counts),
+            Voters::Nodes(nodes) => is_majority(&nodes, counts_id) && self.lists_agree(&counts),
         }
     }
 
-    /// Whether `counts` accepts the majority of each quorum of this node's shard.
-    fn members_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
+    /// Whether `counts` accepts the majority of each list of this node's shard whose members vote.
+    pub(crate) fn lists_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let counts_id = |id: NodeId| self.nodes.find(&id).is_some_and(&counts);
-        self.shard.has_majority(counts_id, self.hears_all_nodes(&counts))
+        let members_min = if self.is_small() { 1 } else { VOTERS_MIN };
+        self.shard.has_majority(members_min, counts_id, || self.hears_all_nodes(&counts))
     }
 
     /// Whether `counts` accepts enough voters for a candidate that asks the members, too.
     pub(crate) fn elects(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
-        self.has_majority(&counts) && (!self.is_small() || self.members_agree(&counts))
+        (self.members_elect() || self.has_majority(&counts)) && self.lists_agree(&counts)
     }
 
     /// Whether so many nodes have lost their volumes that an election needs all survivors.
@@ -117,10 +128,10 @@ impl<'a> Electorate<'a> {
     pub(crate) fn survivors_agree(&self, counts: impl Fn(NodeIndex) -> bool) -> bool {
         let mut nodes = self.nodes.iter().filter(|(_, node)| !node.in_handshake());
         nodes.all(|(index, node)| node.replaced_by.is_some() || counts(index))
-            && self.shard.has_majority(|id| self.nodes.find(&id).is_some_and(&counts), true)
+            && self.shard.has_majority(1, |id| self.nodes.find(&id).is_some_and(&counts), || true)
     }
 
-    /// Whether an election could get enough votes.
+    /// Whether this node is on the side of the majority in any partition.
     pub fn reaches_majority(&self) -> bool {
         if self.is_small() {
             self.has_majority(|node| !self.nodes[node].is(NodeFlags::FAILING))
@@ -131,11 +142,8 @@ impl<'a> Electorate<'a> {
 
     /// Whether this node could get enough votes.
     pub(crate) fn reaches_voters(&self) -> bool {
-        if self.needs_survivors() {
-            self.survivors_agree(|node| !self.nodes[node].is(NodeFlags::FAILING))
-        } else {
-            self.reaches_majority()
-        }
+        let answers = |node| !self.nodes[node].is(NodeFlags::FAILING);
+        if self.needs_survivors() { self.survivors_agree(answers) } else { self.elects(answers) }
     }
 
     /// Whether this node hears each node that can still answer, and `counts` accepts all nodes of
@@ -159,8 +167,15 @@ impl<'a> Electorate<'a> {
     /// Whether `voter` may vote for `node`, or report its failure, because they are in one shard.
     /// A node that has never met the failed primary may know no owner of slots. It votes, too.
     pub(crate) fn votes_beside(&self, voter: NodeIndex, node: NodeIndex) -> bool {
-        let is_beside = self.nodes[voter].shard == self.nodes[node].shard;
-        is_beside && self.routing.size() < VOTERS_MIN && !self.nodes.need_redis_rules()
+        let is_small = || self.routing.size() < VOTERS_MIN && !self.nodes.need_redis_rules();
+        self.nodes[voter].shard == self.nodes[node].shard
+            && (self.members_watch(node) || is_small())
+    }
+
+    /// Whether `node` is in this node's shard, whose members vote and report failures.
+    pub(crate) fn members_watch(&self, node: NodeIndex) -> bool {
+        self.nodes[node].shard == self.nodes.me().shard
+            && self.shard.saved().lists.electing().any(Quorum::has_own_voters)
     }
 
     /// Whether the nodes that report a failure of `node` are enough for FAIL.
@@ -181,10 +196,13 @@ impl<'a> Electorate<'a> {
 
     /// Whether the majority of a node's own shard is among these reporters of its failure.
     fn has_failed_in_shard(&self, node: NodeIndex, reporters: &[NodeId]) -> bool {
-        self.is_small() && {
-            let nodes = self.nodes_beside(node);
-            nodes.len() >= VOTERS_MIN && is_majority(&nodes, |id| reporters.contains(&id))
-        }
+        let members_agree =
+            || self.shard.has_majority(VOTERS_MIN, |id| reporters.contains(&id), || false);
+        self.members_watch(node) && members_agree()
+            || self.is_small() && {
+                let nodes = self.nodes_beside(node);
+                nodes.len() >= VOTERS_MIN && is_majority(&nodes, |id| reporters.contains(&id))
+            }
     }
 
     /// Whether this shard works, but has too few voters to fail over.

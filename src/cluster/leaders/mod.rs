@@ -25,9 +25,9 @@ mod vote;
 
 pub use self::electorate::Electorate;
 pub(super) use self::records::{Known, ShardRecord, SharedRecord};
-pub(super) use self::vote::{Candidacy, Vote, VoteRequest};
+pub(super) use self::vote::{Candidacy, Held, Vote, VoteRequest};
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use self::table::LeaderTable;
 use crate::base::bounds::Bounds;
@@ -50,6 +50,8 @@ pub struct Leaders {
     old_vote_epoch: Epoch,
     /// The shards that have had an election.
     records: Counted<BTreeMap<ShardId, ShardRecord>>,
+    /// The votes that wait for the members of this primary, each with the nodes that have saved it.
+    unsaved_votes: BTreeMap<Term<NodeId>, (Vote, BTreeSet<NodeId>)>,
     table: LeaderTable,
 }
 

@@ -1,11 +1,16 @@
 //! Each voter keeps a *shard record* with the members of each shard (`shard::Voter`). But the
-//! voters are the present primaries, and primaries change. Two rules make each majority of voters
+//! voters are the present primaries, and primaries change. Four rules make each majority of voters
 //! know what an earlier majority has voted for:
 //!
 //! 1. A voter sends its records before a vote, and before it gives a new primary its first slot. So
 //!    a new voter has the records of the nodes that have made it a voter.
 //! 2. A replaced primary may still vote, although it lacks later records. So the vote of a primary
 //!    does not count after any voter has voted for a successor. The records name these candidates.
+//! 3. No other primary takes part if members elect. So a primary whose members elect sends a vote
+//!    for another shard only when their majority has saved the record. A member that has voted for
+//!    a successor refuses. So a successor has the record by rule 1, or the vote is never sent.
+//! 4. A member sends its records before a list of members that the receiver lacks. So new members
+//!    have the records, too.
 //!
 //! Each node also compares its records with those of a random node once a second. That informs the
 //! primaries that no election has made (TAKEOVER, ADDSLOTS).
@@ -20,7 +25,7 @@ use rustc_hash::FxHashMap;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
-use super::Context;
+use super::{Context, Vote};
 use crate::base::rng::Rng;
 use crate::cluster::wire::message::Message;
 use crate::cluster::{Leaders, NodeId, NodeIndex, Nodes, Peers, ShardId, Todo};
@@ -61,11 +66,24 @@ impl Known {
 
 impl ShardRecord {
     pub(crate) fn vote(&mut self, ballot: &Ballot<NodeId>) -> Result<(), Refusal> {
+        // The predecessor of this voter may have voted for the later term.
+        if ballot.has_members() && self.newest_term() > Some(ballot.term) {
+            return Err(Refusal::OldTerm);
+        }
         self.voter.vote(ballot)?;
         if ballot.has_members() {
             self.note_candidate(ballot.term);
         }
         Ok(())
+    }
+
+    /// The newest term that has got a vote.
+    fn newest_term(&self) -> Option<Term<NodeId>> {
+        self.candidates.iter().copied().max().max(self.term)
+    }
+
+    fn shared(&self, shard: ShardId) -> SharedRecord {
+        SharedRecord { shard, lists: self.voter.lists.clone(), candidates: self.candidates.clone() }
     }
 
     /// A node with an equal fingerprint would learn nothing from this record.
@@ -94,6 +112,66 @@ impl Leaders {
         later.any(|term| nodes.find_other(&term.primary).is_some_and(|it| it != primary))
     }
 
+    /// Whether `primary` has won the newest term of this node's shard, and no other node has got a
+    /// vote for a later one.
+    fn is_unchallenged(&self, primary: NodeIndex, nodes: &Nodes) -> bool {
+        self.term_of(nodes.me().shard).is_some_and(|term| term.primary == nodes[primary].id)
+            && !self.may_be_replaced(primary, nodes)
+    }
+
+    /// Asks the members to save a vote for `shard` that is on this primary's disk (rule 3). The
+    /// candidate repeats its ballot, and so this request.
+    pub(crate) fn ask_to_save(&mut self, shard: ShardId, vote: Vote, cx: &mut Context) {
+        let Some(record) = self.records.get(&shard) else { return };
+        let term = vote.term();
+        let request = Message::SaveVote { term, record: record.shared(shard) };
+        let lists = &cx.shard.saved().lists;
+        for node in cx.peers.nodes.indexes() {
+            if cx.peers.nodes[node].shard == cx.me().shard
+                || lists.contains(cx.peers.nodes[node].id)
+            {
+                cx.peers.send_message(node, &request);
+            }
+        }
+        let nodes = &cx.peers.nodes;
+        self.unsaved_votes.retain(|old, _| {
+            *old == term || old.primary != term.primary && nodes.find(&old.primary).is_some()
+        });
+        let (_, savers) = self.unsaved_votes.entry(term).or_insert((vote, BTreeSet::new()));
+        savers.insert(nodes.me().id);
+    }
+
+    /// Takes the record of a vote for `term`. Returns whether `primary` gets a receipt.
+    pub(crate) fn on_save_vote(
+        &mut self,
+        primary: NodeIndex,
+        term: Term<NodeId>,
+        record: SharedRecord,
+        cx: &mut Context,
+    ) -> bool {
+        let shard = record.shard;
+        self.on_records(vec![record], cx);
+        // The record of a shard or a candidate that this node does not know yet is dropped.
+        self.records.get(&shard).is_some_and(|record| record.newest_term() >= Some(term))
+            && self.is_unchallenged(primary, &cx.peers.nodes)
+    }
+
+    /// Counts a receipt. Returns the vote for `term` if it may be sent now.
+    pub(crate) fn on_vote_saved(
+        &mut self,
+        from: NodeId,
+        term: Term<NodeId>,
+        cx: &Context,
+    ) -> Option<Vote> {
+        let (_, savers) = self.unsaved_votes.get_mut(&term)?;
+        savers.insert(from);
+        let is_saved = cx.electorate().lists_agree(|it| savers.contains(&cx.peers.nodes[it].id));
+        if !is_saved || !self.is_unchallenged(cx.myself(), &cx.peers.nodes) {
+            return None;
+        }
+        self.unsaved_votes.remove(&term).map(|(vote, _)| vote)
+    }
+
     /// The records of the shards that have had members.
     fn with_members(&self) -> impl Iterator<Item = (&ShardId, &ShardRecord)> {
         self.records.iter().filter(|(_, record)| record.voter.knows_members())
@@ -110,11 +188,7 @@ impl Leaders {
     pub(crate) fn records_for(&self, known: &Known) -> Vec<SharedRecord> {
         self.with_members()
             .filter(|&(&shard, record)| !known.contains(record.fingerprint(shard)))
-            .map(|(&shard, ShardRecord { voter, candidates, .. })| SharedRecord {
-                shard,
-                lists: voter.lists.clone(),
-                candidates: candidates.clone(),
-            })
+            .map(|(&shard, record)| record.shared(shard))
             .collect()
     }
 

@@ -37,13 +37,31 @@ pub(crate) struct VoteRequest<'a> {
     pub claims: Result<(), String>,
 }
 
-/// A vote that must reach the disk before it is sent.
+/// What this node sends only when nodes.conf is on the disk.
+#[derive(Debug)]
+pub(crate) enum Held {
+    Vote(Vote),
+    /// A vote for another shard, which the members of this primary must save, too (`records.rs`).
+    VoteOfMembers(ShardId, Vote),
+    /// This member has saved the vote of `primary` for `term`.
+    Receipt {
+        primary: NodeId,
+        term: Term<NodeId>,
+    },
+}
+
 #[derive(Debug)]
 pub(crate) struct Vote {
     pub candidate: NodeId,
     pub epoch: Epoch,
     /// The records that the candidate has.
     pub known: Known,
+}
+
+impl Vote {
+    pub(super) fn term(&self) -> Term<NodeId> {
+        Term { epoch: self.epoch.0, primary: self.candidate }
+    }
 }
 
 impl Candidacy {
@@ -62,11 +80,11 @@ impl Leaders {
         request: VoteRequest<'_>,
         now_ms: u64,
         cx: &mut Context,
-    ) -> Option<Vote> {
+    ) -> Option<Held> {
         let VoteRequest { sender, header, .. } = request;
         let Candidacy { shard, ref ballot, asks_survivors, .. } = request.candidacy;
-        // In a small cluster, a candidate asks its members. A member votes even if it does not see
-        // a small cluster yet, because its log may lack the move of the shard's last slots.
+        // The candidate decides whether its members vote. A member may lack the newest list, or the
+        // move of slots that has made the cluster small.
         let is_asked = ballot.has_members() && (asks_survivors || shard == cx.me().shard);
         let votes = is_asked
             || cx.electorate().is_voter(cx.myself())
@@ -91,7 +109,14 @@ impl Leaders {
             Ok(()) => {
                 let what = if ballot.has_members() { "Vote" } else { "Failover auth" };
                 log::info!("{what} granted to {id} ({name}) for epoch {epoch}");
-                Some(Vote { candidate: id, epoch, known: request.candidacy.known })
+                let needs_members =
+                    ballot.has_members() && !is_asked && cx.electorate().members_elect();
+                let vote = Vote { candidate: id, epoch, known: request.candidacy.known };
+                Some(if needs_members {
+                    Held::VoteOfMembers(shard, vote)
+                } else {
+                    Held::Vote(vote)
+                })
             }
             Err(reason) => {
                 log::warn!("Failover auth denied to {id} ({name}): {reason}");

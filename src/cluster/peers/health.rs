@@ -201,7 +201,8 @@ impl Peers {
         // majority.
         let reporters_max = self.nodes[index].failure_reports.len() + 1;
         let electorate = cx.electorate(&self.nodes);
-        if reporters_max < electorate.majority() && !electorate.is_small() {
+        let is_for_shard = electorate.is_small() || electorate.members_watch(index);
+        if reporters_max < electorate.majority() && !is_for_shard {
             return;
         }
         self.count_failure_reports(index, now_ms, cx.settings);

@@ -153,6 +153,7 @@ impl Peers {
         let node = &mut self.nodes[sender];
         (node.data_received_ms, node.replaced_by) = (now_ms, None);
         node.is_at_first_place = header.extra.is_some_and(|extra| extra.is_at_first_place);
+        node.stall = header.extra.and_then(|extra| extra.stall);
         let program = Program::of(header);
         node.replication_offset = header.offset;
         node.replication_offset_ms = now_ms;
@@ -397,7 +398,10 @@ impl Peers {
                     {
                         self.process_report(reporter, about, entry.flags, now_ms, cx);
                     }
-                    self.process_pong_time(about, entry, now_ms, cx.settings);
+                    // Members must reach each other, whoever else hears them.
+                    if !cx.electorate(&self.nodes).members_watch(about) {
+                        self.process_pong_time(about, entry, now_ms, cx.settings);
+                    }
                     self.process_new_address(about, entry, now_ms, cx.settings);
                 }
                 None if sender.is_some_and(|it| self.may_introduce(it)) => {

@@ -6,7 +6,9 @@ use bitflags::bitflags;
 use serde::{Deserialize, Serialize};
 
 use crate::base::format;
-use crate::cluster::{ChangeCount, Epoch, LinkId, NodeId, NodeIndex, Program, ShardId, Urgency};
+use crate::cluster::{
+    ChangeCount, Epoch, LinkId, NodeId, NodeIndex, Obstacle, Program, ShardId, Urgency,
+};
 
 /// Pause between two attempts to connect to a node by its host name.
 const NAME_PAUSE_MS: u64 = 1000;
@@ -152,6 +154,8 @@ pub struct Node {
     pub second_run: Option<(u16, u64)>,
     /// Whether the node says that it has started without nodes.conf at its present place.
     pub is_at_first_place: bool,
+    /// Why the node says that it is stalled (`role/stall.rs`).
+    pub stall: Option<Obstacle>,
     /// The new ID under which the node has returned after the loss of its volume (`succession.rs`).
     pub replaced_by: Option<NodeId>,
     /// Whether the program at the other end of the links knows the extensions for `for_clients`.
@@ -238,6 +242,7 @@ impl Node {
             run: None,
             second_run: None,
             is_at_first_place: false,
+            stall: None,
             replaced_by: None,
             knows_client_extensions: false,
             created_ms: now_ms,

@@ -1,4 +1,4 @@
-//! Elections: a node becomes the primary of its shard if the majority of primaries votes for it
+//! Elections: a node becomes the primary of its shard if the majority of voters votes for it
 //! (Redis: clusterHandleSlaveFailover). In a shard with members, the node needs their promises
 //! first, and `shard::Pacemaker` says when to stand. `leaders/vote.rs` has the voters' rules.
 
@@ -62,7 +62,13 @@ impl Role {
         {
             self.stand(demand, env, cx);
         }
-        self.collect_votes(env, cx).then(|| self.win())
+        if !self.collect_votes(env, cx) {
+            return None;
+        }
+        if cx.me().is_replica() && cx.settings.replica_no_failover && !manual {
+            self.hand_back_ms = Some(env.now_ms);
+        }
+        Some(self.win())
     }
 
     /// The election and the candidacy end together, whichever ends first. An epoch is never used
@@ -97,7 +103,11 @@ impl Role {
         cx: &mut Context,
     ) -> Option<Demand<NodeId>> {
         let rescue = self.is_rescuing(env.now_ms);
-        let Some(primary) = Self::replaceable(manual, rescue, cx) else {
+        // A stalled primary still has all writes, so a replica that lacks some must not win.
+        let has_all = |primary: &Node| env.copied.offset >= primary.replication_offset;
+        let is_stalled = self.replaces_stalled(env.now_ms, cx)
+            && (self.election.is_some() || cx.peers.nodes.my_primary().is_some_and(has_all));
+        let Some(primary) = Self::replaceable(manual, rescue || is_stalled, cx) else {
             (self.election, self.late_elections) = (None, 0);
             return None;
         };
@@ -203,11 +213,12 @@ impl Role {
         }
     }
 
-    /// This node's primary, if this node may replace it now.
-    fn replaceable(manual: bool, rescue: bool, cx: &Context) -> Option<NodeIndex> {
+    /// This node's primary, if this node may replace it now. `is_useless` is true of a primary that
+    /// answers, but has lost its data or is stalled.
+    fn replaceable(manual: bool, is_useless: bool, cx: &Context) -> Option<NodeIndex> {
         let primary = cx.me().replica_of?;
-        let useless = cx.peers.nodes[primary].has_failed() || rescue;
-        let wanted = useless && !cx.settings.replica_no_failover;
+        let wanted = (is_useless || cx.peers.nodes[primary].has_failed())
+            && !cx.settings.replica_no_failover;
         // Slots that are on their way in or out would wait for the failed primary, too.
         let serves = Self::has_or_moves_slots(primary, cx);
         // nodes.conf must name this shard. Otherwise a restart would take the winner back to its
@@ -253,6 +264,9 @@ impl Role {
         }
         cx.leaders.save_epoch(Epoch(epoch));
         log::info!("Starting a failover election for epoch {epoch}.");
+        if let Some(obstacle) = cx.peers.nodes.my_primary().and_then(|primary| primary.stall) {
+            log::warn!("The primary commits no writes, because {}.", obstacle.reason());
+        }
         if demand.is_forced && self.members(cx).is_governed() {
             log::warn!(
                 "This node does not ask the members of its shard. Acknowledged writes that it \
@@ -294,9 +308,7 @@ impl Role {
 
     /// Whether the majority has voted for this candidate.
     fn has_votes(&self, cx: &Context) -> bool {
-        let Some(Election { request: Some(request), .. }) = &self.election else {
-            return false;
-        };
+        let Some(request) = self.request() else { return false };
         let electorate = self.electorate(cx);
         let has_voted = |voter| request.voters.contains(&cx.peers.nodes[voter].id);
         if request.asks_survivors {
@@ -307,7 +319,9 @@ impl Role {
             cx.peers.nodes[voter].abstains_for(cx.me())
                 || has_voted(voter) && (shard_votes || self.trusts_vote(voter, cx))
         };
-        if request.is_forced { electorate.has_majority(counts) } else { electorate.elects(counts) }
+        let has_voters = electorate.has_majority(counts);
+        has_voters && request.is_forced
+            || (has_voters || electorate.members_elect()) && electorate.lists_agree(has_voted)
     }
 
     /// Whether the vote of `voter` counts, by rule 2 of `leaders/records.rs`. With two voters, each
@@ -318,16 +332,21 @@ impl Role {
             || !cx.leaders.may_be_replaced(voter, &cx.peers.nodes)
     }
 
+    fn request(&self) -> Option<&Request> {
+        self.election.as_ref()?.request.as_ref()
+    }
+
     fn asks_survivors(&self) -> bool {
-        let request = self.election.as_ref().and_then(|election| election.request.as_ref());
-        request.is_some_and(|request| request.asks_survivors)
+        self.request().is_some_and(|request| request.asks_survivors)
     }
 
     /// Whether this node may need the vote of a node.
     fn asks_for_vote(&self, node: NodeIndex, cx: &Context) -> bool {
+        let electorate = self.electorate(cx);
+        let is_forced = self.request().is_some_and(|request| request.is_forced);
         self.asks_survivors()
-            || self.electorate(cx).is_voter(node)
-            || self.electorate(cx).votes_beside(node, cx.myself())
+            || electorate.is_voter(node) && (is_forced || !electorate.members_elect())
+            || electorate.votes_beside(node, cx.myself())
     }
 
     /// Sends the vote request to all nodes except `voters`, who have voted. All requests of an
@@ -341,7 +360,10 @@ impl Role {
     ) {
         Self::spread_failure_of_primary(env.now_ms, cx);
         let epoch = Epoch(ballot.term.epoch);
-        let is_forced = self.is_successor() || self.is_rescuing(env.now_ms) || ballot.has_members();
+        let is_forced = self.is_successor()
+            || self.is_rescuing(env.now_ms)
+            || self.replaces_stalled(env.now_ms, cx)
+            || ballot.has_members();
         let flags = if is_forced { MessageFlags::FORCE_ACK } else { MessageFlags::empty() };
         let is_plain = ballot.lists == Lists::default() && ballot.demand == Demand::default();
         let candidacy = Candidacy {

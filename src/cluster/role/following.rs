@@ -51,9 +51,11 @@ impl Role {
     }
 
     fn changed_source(&self, cx: &Context) -> Option<Source> {
-        // The log changes its source only after nodes.conf has the new term.
+        // The log gets a new source only after nodes.conf has the new term. A replaced primary
+        // whose disk is full must still stop to call itself a primary.
         if self.has_members() && self.shard.is_dirty() {
-            return None;
+            let is_replaced = self.has_own_log() && cx.me().is_replica();
+            return (is_replaced && cx.store.has_failed()).then_some(Source::Nobody);
         }
         let source = match cx.me().replica_of {
             Some(primary) => return self.changed_primary(primary, cx),
@@ -106,7 +108,7 @@ impl Role {
     /// has enough other replicas (Redis: clusterHandleSlaveMigration).
     pub(crate) fn orphan_to_join(&self, now_ms: u64, cx: &mut Context) -> Option<NodeIndex> {
         let mine = cx.me().replica_of?;
-        if cx.settings.replicas_to_ack > 0 || self.members(cx).is_governed() {
+        if cx.settings.replicas_to_ack.is_on() || self.members(cx).is_governed() {
             // This replica may be the only replica that has a confirmed write.
             return None;
         }

@@ -102,7 +102,7 @@ impl Role {
         let answers = |node: &Node| {
             node.is(NodeFlags::MYSELF) || cx.peers.is_reachable(node) && silent_ms(node) < ANSWER_MS
         };
-        if !self.electorate(cx).has_majority(|voter| answers(&cx.peers.nodes[voter])) {
+        if !self.electorate(cx).elects(|voter| answers(&cx.peers.nodes[voter])) {
             return Handover::Failed("the majority of voters does not answer");
         }
         // The winner stops replicating before it announces the win. So the asked replica may be
@@ -164,6 +164,25 @@ impl Role {
         }
         cx.peers.ping_each(|node| node.replica_of == Some(myself), now_ms);
         Handover::Running
+    }
+
+    /// On a primary that must not lead: asks a member to take over, as soon as one has the log.
+    pub(super) fn hand_back(&mut self, now_ms: u64, cx: &mut Context) {
+        let is_due = self.hand_back_ms.is_some_and(|at_ms| now_ms >= at_ms);
+        if !is_due || !cx.settings.replica_no_failover || self.is_in_manual_failover() {
+            return;
+        }
+        let nodes = &cx.peers.nodes;
+        let successor = nodes.replicas_of(cx.myself()).map(|it| &nodes[it]).find(|node| {
+            !node.is(NodeFlags::NOFAILOVER | NodeFlags::FAILING)
+                && node.stall.is_none()
+                && self.shard.is_up_to_date(node.id, now_ms)
+        });
+        if let Some((id, link)) = successor.map(|node| (node.id, node.link)) {
+            log::info!("This node must not lead, so it hands over to replica {id}.");
+            cx.peers.send(link, Body::MfStart);
+            self.hand_back_ms = Some(now_ms + ANSWER_MS);
+        }
     }
 
     /// Processes the request of this replica's primary to take over.

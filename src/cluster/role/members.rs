@@ -4,12 +4,13 @@
 use std::collections::BTreeSet;
 
 use super::{Context, Kind};
+use crate::cluster::leaders::Known;
 use crate::cluster::wire::message::Message;
 use crate::cluster::{
     Action, Copied, Env, Epoch, Leaders, Node, NodeFlags, NodeId, NodeIndex, Nodes, Outbox, Role,
     Routing, Settings, State, Todo,
 };
-use crate::shard::{Claim, Demand, LEASE_MS_MAX, Outlook, Quorum, Status, Term};
+use crate::shard::{Acks, Claim, Demand, LEASE_MS_MAX, Outlook, Quorum, Status, Term};
 
 /// A replica repeats its question for the commit point after this time.
 const ASK_AGAIN_MS: u64 = 200;
@@ -45,8 +46,9 @@ impl Members<'_> {
     /// replica does not know the members yet, but its primary says whether there are any.
     #[inline]
     pub fn is_governed(&self) -> bool {
-        let expects_members =
-            |primary: &Node| primary.reports_members().unwrap_or(self.settings.replicas_to_ack > 0);
+        let expects_members = |primary: &Node| {
+            primary.reports_members().unwrap_or(self.settings.replicas_to_ack.is_on())
+        };
         self.role.has_members()
             || self.role.shard.members().version.is_none()
                 && self.nodes.my_primary().is_some_and(expects_members)
@@ -75,14 +77,19 @@ impl Members<'_> {
         node.replica_of == Some(self.nodes.myself()) || me.is_replica() && node.shard == me.shard
     }
 
-    /// N: the number of replicas that a commit needs in this shard. The directive of the primary
-    /// raises N. Only CONFIG SET lowers N, so no failover and no restart weakens the guarantee.
-    pub fn replicas_to_ack(&self) -> usize {
+    /// The `min-replicas-to-ack` of this shard. The directive of the primary raises it. Only CONFIG
+    /// SET lowers it, so no failover and no restart weakens the guarantee.
+    pub fn acks(&self) -> Acks {
         let own = self.settings.replicas_to_ack;
         if self.role.allowed_acks == Some(own) {
             return own;
         }
-        own.max(self.role.shard.members().current.wanted_acks)
+        own.union(self.role.shard.members().current.wanted)
+    }
+
+    /// N: the number of replicas that a commit needs in this shard.
+    pub fn replicas_to_ack(&self) -> usize {
+        self.acks().for_members(self.role.shard.members().current.members.len())
     }
 
     /// Whether the members are too few for `min-replicas-to-ack`, and more can still come.
@@ -138,7 +145,8 @@ impl Members<'_> {
     pub fn may_have_members(&self, node: &Node) -> bool {
         let is_expected = || {
             let record = self.leaders.records().get(&node.shard);
-            self.settings.replicas_to_ack > 0 || record.is_some_and(|it| !it.voter.lists.is_empty())
+            self.settings.replicas_to_ack.is_on()
+                || record.is_some_and(|it| !it.voter.lists.is_empty())
         };
         match node.reports_members() {
             _ if node.is(NodeFlags::MYSELF) => self.role.has_members(),
@@ -175,13 +183,28 @@ impl Members<'_> {
             members.extend(nodes.map(|it| it.id).filter(is_up_to_date));
             members.retain(|id| !self.role.is_released(id));
         }
-        Quorum::new(members, self.replicas_to_ack())
+        Quorum::new(members, self.acks())
     }
 
     /// Whether a node is in another shard now.
     pub(crate) fn has_left(&self, node: NodeId) -> bool {
         let has_left = |node: &Node| node.shard != self.nodes.me().shard && node.is_heard();
         self.nodes.with_id(&node).is_some_and(has_left)
+    }
+}
+
+fn log_members(quorum @ Quorum { members, acks, .. }: &Quorum<NodeId>) {
+    log::info!("The shard has new members: {members:?}. Replicas for a commit: {acks}.");
+    let best = Quorum::new(members.clone(), Acks::MAJORITY);
+    if quorum.spare_members() < best.spare_members() {
+        log::warn!(
+            "With min-replicas-to-ack {acks}, these {} members survive the loss of {}. With \
+             min-replicas-to-ack majority ({}), they would survive the loss of {}.",
+            members.len(),
+            quorum.spare_members(),
+            best.acks,
+            best.spare_members()
+        );
     }
 }
 
@@ -197,7 +220,8 @@ impl Role {
 
     /// Ends the permission to lower N when N is lowered, or when this node is a replica.
     fn end_allowance(&mut self) {
-        let is_met = self.allowed_acks >= Some(self.shard.members().current.wanted_acks);
+        let present = self.shard.members().current.wanted;
+        let is_met = self.allowed_acks.is_some_and(|allowed| allowed.union(present) == allowed);
         if is_met || matches!(self.kind, Kind::Replica { .. }) {
             self.allowed_acks = None;
         }
@@ -212,13 +236,11 @@ impl Role {
         now_ms: u64,
         cx: &mut Context,
     ) {
-        let stays = |&&member: &&NodeId| {
-            ![replica, cx.me().id].contains(&member)
-                && !self.is_released(&member)
-                && self.shard.is_up_to_date(member, now_ms)
-        };
-        let staying = self.shard.members().current.members.iter().filter(stays).count();
-        if staying >= self.members(cx).replicas_to_ack()
+        let members = self.shard.members().current.members.iter();
+        let staying = members.filter(|&member| *member != replica && !self.is_released(member));
+        let confirms = |&&id: &&NodeId| id != cx.me().id && self.shard.is_up_to_date(id, now_ms);
+        let needed = self.members(cx).acks().for_members(staying.clone().count());
+        if staying.filter(confirms).count() >= needed
             && self.leads()
             && let Kind::Primary(primary) = &mut self.kind
         {
@@ -383,6 +405,7 @@ impl Role {
             if self.shard.is_primary() {
                 let wanted = self.members(cx).wanted_quorum(env.now_ms);
                 self.shard.change_members(&wanted);
+                self.hand_back(env.now_ms, cx);
             }
         }
         self.announce_changes(env, cx);
@@ -406,8 +429,8 @@ impl Role {
         if std::mem::replace(&mut self.announced.gates, gates) != gates {
             cx.out.actions.push(Action::UpdateGates);
             cx.out.mark(Todo::SLOTS);
-            let (acks, own) = (self.members(cx).replicas_to_ack(), cx.settings.replicas_to_ack);
-            if self.leads() && acks > own {
+            let (acks, own) = (self.members(cx).acks(), cx.settings.replicas_to_ack);
+            if self.leads() && acks != own {
                 log::warn!(
                     "The shard keeps min-replicas-to-ack {acks}, although this primary has {own}. \
                      Only CONFIG SET on the primary lowers it."
@@ -420,8 +443,7 @@ impl Role {
             && !self.shard.is_dirty()
         {
             self.announced.quorum = members.current.clone();
-            let Quorum { members, acks, .. } = &self.announced.quorum;
-            log::info!("The shard has new members: {members:?}. Replicas for a commit: {acks}.");
+            log_members(&self.announced.quorum);
             // Replicas learn from the header whether their primary has members.
             let myself = cx.myself();
             cx.peers.inform_replicas(myself, env.now_ms);
@@ -439,7 +461,7 @@ impl Role {
     }
 
     fn send_statuses(&mut self, now_ms: u64, cx: &mut Context) {
-        let timing = cx.settings.timing();
+        let timing = self.stalls.timing(now_ms, cx.settings);
         // A member that has restarted must not grant less than this primary already relies on.
         self.lease_end_ms = self.lease_end_ms.max(now_ms.saturating_add(timing.lease_ms));
         let lease_ms = self.lease_end_ms - now_ms;
@@ -458,6 +480,12 @@ impl Role {
             if cx.peers.takes_messages(peer)
                 && let Some(wants_reply) = self.pacemaker.poll_transmit(id, &status, timing, now_ms)
             {
+                // Rule 4 of `leaders/records.rs`.
+                if !self.pacemaker.has_named(id, &status.members.current)
+                    && let Some(records) = cx.leaders.records_message(&Known::default())
+                {
+                    cx.peers.send_message(peer, &records);
+                }
                 let message =
                     Message::Status { shard, status: status.clone(), wants_reply, awaited };
                 cx.peers.send_message(peer, &message);
@@ -467,7 +495,7 @@ impl Role {
 
     /// The demand with which this node should stand now, unless an operator decides.
     pub(super) fn poll_pacemaker(&mut self, env: Env, cx: &mut Context) -> Option<Demand<NodeId>> {
-        if !self.has_members() && (cx.settings.replicas_to_ack == 0 || cx.me().is_replica()) {
+        if !self.has_members() && (!cx.settings.replicas_to_ack.is_on() || cx.me().is_replica()) {
             self.pacemaker.rest();
             return None;
         }
@@ -483,9 +511,13 @@ impl Role {
         // A primary whose address another node has taken may not be marked as failed yet.
         let is_heard = self.members(cx).hears_primary(env.now_ms);
         let is_gone = |node: &Node| node.has_failed() || node.is(NodeFlags::NOADDR) && !is_heard;
+        let has_primary_failed = match primary {
+            Some(node) => (is_gone(node) || self.replaces_stalled(env.now_ms, cx)) && has_copy,
+            None => cx.me().is_primary() && cx.me().stall.is_some(),
+        };
         let mut pacemaker = std::mem::take(&mut self.pacemaker);
         let outlook = Outlook {
-            has_primary_failed: primary.is_some_and(is_gone) && has_copy,
+            has_primary_failed,
             may_be_replaced: cx.leaders.may_be_replaced(cx.myself(), &cx.peers.nodes),
             reaches_voters: self.electorate(cx).reaches_voters(),
             may_stand: &may_stand,

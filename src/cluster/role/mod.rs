@@ -24,6 +24,7 @@
 //! | `members.rs` | which members the shard should have, and the statuses between them |
 //! | `election.rs`, `candidates.rs` | this node stands, and counts its votes |
 //! | `manual.rs`, `handover.rs` | a failover for an operator, and before a shutdown |
+//! | `stall.rs` | when a primary that answers, but commits nothing, is replaced |
 //! | `following.rs` | where the log comes from, and which primary a replica moves to |
 //! | `group.rs` | whether a failover group may name its primary |
 
@@ -34,10 +35,12 @@ mod group;
 mod handover;
 mod manual;
 mod members;
+mod stall;
 
 pub use self::group::{Group, NoFailover, Standing};
 pub use self::handover::Handover;
 pub use self::members::{Gap, Members};
+pub use self::stall::{Obstacle, Writes};
 
 use std::collections::BTreeMap;
 
@@ -46,13 +49,14 @@ use self::election::Election;
 use self::following::Source;
 use self::handover::Shutdown;
 use self::manual::ManualFailover;
+use self::stall::Stalls;
 use crate::base::rng::Rng;
 use crate::cluster::leaving::Rollbacks;
 use crate::cluster::{
     ChangeCount, Electorate, Entries, Leaders, Node, NodeId, NodeIndex, Nodes, Outbox, Peers,
     Routing, Settings, ShardId, SlotStates, Store, Todo, Urgency,
 };
-use crate::shard::{Pacemaker, Quorum, Saved, Shard, Term};
+use crate::shard::{Acks, Pacemaker, Quorum, Saved, Shard, Term};
 
 /// The role of this node, and its part in its shard.
 pub struct Role {
@@ -70,10 +74,14 @@ pub struct Role {
     /// Number of elections in a row in which this node did not get the majority in time.
     late_elections: u64,
     manual: Option<ManualFailover>,
+    stalls: Stalls,
+    /// Set on a primary that must not lead, and has won only because it had the longest log: when
+    /// it may next ask a member to take over.
+    hand_back_ms: Option<u64>,
     /// Set while this node shuts down.
     shutdown: Option<Shutdown>,
     /// The lower `min-replicas-to-ack` that an operator has set, until the members have that value.
-    allowed_acks: Option<usize>,
+    allowed_acks: Option<Acks>,
     /// The offset whose commit this replica has asked for, and the time of the question.
     awaited: Option<(u64, u64)>,
     /// The end of the longest lease that this node has asked for.
@@ -168,6 +176,8 @@ impl Role {
             election: None,
             late_elections: 0,
             manual: None,
+            stalls: Stalls::default(),
+            hand_back_ms: None,
             shutdown: None,
             allowed_acks: None,
             awaited: None,
@@ -280,7 +290,7 @@ impl Role {
     pub(super) fn become_replica(&mut self, primary: NodeIndex, cx: &mut Context) {
         assert!(primary != cx.myself(), "a node does not replicate itself");
         let myself = cx.myself();
-        self.kind = Kind::REPLICA;
+        (self.kind, self.hand_back_ms) = (Kind::REPLICA, None);
         cx.peers.nodes.set_as_replica(myself, cx.out);
         cx.peers.nodes.set_primary_of(myself, Some(primary), cx.out);
         self.shard.step_down();

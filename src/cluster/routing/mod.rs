@@ -200,7 +200,9 @@ impl Routing {
         if state == self.state {
             return;
         }
-        if state == State::Ok && primary && self.is_rejoining(now_ms, settings) {
+        // A lease shows at once that no replica has taken over.
+        let has_lease = role.has_members() && role.has_lease(now_ms);
+        if state == State::Ok && primary && !has_lease && self.is_rejoining(now_ms, settings) {
             return;
         }
         match state {

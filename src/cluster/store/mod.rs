@@ -18,7 +18,7 @@ pub use self::changes::{ChangeCount, Counted, Urgency};
 pub use self::nodes_conf::NodesConfError;
 pub(super) use self::nodes_conf::{Additions, IP_BYTES_MAX, LostAddress, NodesConf};
 
-use crate::cluster::leaders::Vote;
+use crate::cluster::leaders::Held;
 use crate::cluster::{Action, Notice, Outbox};
 
 /// Pause before the next try after a failed write.
@@ -44,7 +44,7 @@ pub struct Store {
     /// When to try again. `None` unless the last save has failed.
     retry_ms: Option<u64>,
     /// Each waiting vote, with the number of the save that must be on disk first.
-    votes: Vec<(u64, Vote)>,
+    votes: Vec<(u64, Held)>,
     /// Whether the file still names the former shard of this node.
     is_shard_unsaved: bool,
     /// A text that only the autopilot reads. Empty if there is none.
@@ -105,7 +105,7 @@ impl Store {
     }
 
     /// Holds a vote back until the next save is on the disk.
-    pub(super) fn hold(&mut self, vote: Vote) {
+    pub(super) fn hold(&mut self, vote: Held) {
         self.request_save(Urgency::Sync);
         self.votes.push((self.asked + 1, vote));
     }
@@ -127,7 +127,7 @@ impl Store {
 
     /// Processes the result of a save. Returns the votes to send. If the save has failed, the votes
     /// that wait for it are dropped.
-    pub(super) fn on_saved(&mut self, ok: bool, now_ms: u64) -> Vec<Vote> {
+    pub(super) fn on_saved(&mut self, ok: bool, now_ms: u64) -> Vec<Held> {
         self.answered = self.asked.min(self.answered + 1);
         let due = self.votes.extract_if(.., |(save, _)| *save <= self.answered);
         let due = due.map(|(_, vote)| vote).collect();

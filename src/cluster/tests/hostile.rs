@@ -11,6 +11,7 @@ use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, encode};
 use crate::cluster::{Address, Cluster, Epoch, NodeFlags, NodeId, ShardId, SlotSet};
 use crate::keyspace::Slot;
+use crate::shard::Acks;
 
 /// The greatest counter that a node accepts at the start of a test.
 const GREATEST: u64 = i64::MAX as u64 + START_MS;
@@ -40,6 +41,8 @@ const MESSAGES: &[&str] = &[
     r#"{"refusal":{"shard":"%","lists":LISTS}}"#,
     r#"{"records":{"records":[{"shard":"%","lists":LISTS,"candidates":[TERM]}]}}"#,
     r#"{"ask_records":{"known":{"fingerprints":[7,8]},"is_answer":false}}"#,
+    r#"{"save_vote":{"term":TERM,"record":{"shard":"%","lists":LISTS,"candidates":[TERM]}}}"#,
+    r#"{"vote_saved":{"term":TERM}}"#,
     r#"{"roll_back":{"fence":{"batch":7,"epoch":#},"slot":5,"keys":{"db":0,"names":[[0]]}}}"#,
 ];
 
@@ -316,7 +319,7 @@ proptest! {
         let mut forger = Forger { rng: Rng::seeded(seed), ids, shards };
         let mut node = nodes.swap_remove(victim);
         node.settings.group = is_group.then(|| "group".into());
-        node.settings.replicas_to_ack = replicas_to_ack;
+        node.settings.replicas_to_ack = Acks::fixed(replicas_to_ack);
         node.apply_settings();
         for time_ms in (0..40).map(|step| step * 150) {
             forger.attack(&mut node, time_ms);
@@ -339,7 +342,7 @@ proptest! {
     fn no_message_or_entry_causes_a_panic(seed: u64) {
         let [mut node, other] = founded(2);
         let header = other.header(); let link = node.peers.link_accepted(IP, IP, START_MS);
-        node.settings.replicas_to_ack = 1;
+        node.settings.replicas_to_ack = Acks::MAJORITY;
         let (ids, shards) = (vec![node.me().id, header.sender], vec![node.me().shard]);
         let mut forger = Forger { rng: Rng::seeded(seed), ids, shards };
         for time_ms in (0..8).map(|step| step * 400) {

@@ -9,7 +9,7 @@ use crate::base::limits::{
 use crate::base::rng::Rng;
 use crate::cluster::wire::{Body, Extension, Heartbeat, encode};
 use crate::cluster::{HandshakeError, NodeId};
-use crate::shard::{Lists, Members, Proposal, Quorum, Saved, Term, Version};
+use crate::shard::{Acks, Lists, Members, Proposal, Quorum, Saved, Term, Version};
 
 fn heartbeat<'a>(kind: Heartbeat) -> Body<'a> {
     Body::Heartbeat { kind, gossip: Vec::new(), extensions: Vec::new() }
@@ -140,7 +140,7 @@ fn damaged_packets_are_counted_and_change_nothing() {
 
 /// The lists of a shard that has the members `ids`, and a proposal of the members `proposed`.
 fn lists(ids: &[NodeId], proposed: &[NodeId]) -> Lists<NodeId> {
-    let quorum = |ids: &[NodeId]| Quorum::new(ids.iter().copied().collect(), 1);
+    let quorum = |ids: &[NodeId]| Quorum::new(ids.iter().copied().collect(), Acks::MAJORITY);
     let term = |epoch| Term { epoch, primary: ids[0] };
     let version = Some(Version { term: term(1), number: 0 });
     let members = Members { version, current: quorum(ids), former: Vec::new(), is_voted: true };

@@ -7,7 +7,7 @@ use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Header, MessageFlags};
 use crate::cluster::{Cluster, Epoch, NodeId};
 use crate::keyspace::Slot;
-use crate::shard::{Ballot, Demand, Lists, Quorum, Term};
+use crate::shard::{Acks, Ballot, Demand, Lists, Quorum, Term};
 
 /// Whether a voter grants a forced request, for which no pause between votes applies.
 fn grants(voter: &mut Cluster, replica: &Cluster, epoch: u64) -> bool {
@@ -44,7 +44,8 @@ fn a_replica_does_not_pause_for_its_former_replica() {
 
 fn vote(voter: &mut Cluster, candidate: &Cluster, epoch: u64) {
     let primary: NodeId = candidate.me().id;
-    let demand = Demand { quorum: Some(Quorum::new([primary].into(), 1)), is_forced: true };
+    let demand =
+        Demand { quorum: Some(Quorum::new([primary].into(), Acks::MAJORITY)), is_forced: true };
     let ballot = Ballot { term: Term { epoch, primary }, lists: Lists::default(), demand };
     let (sender, header) = (index(voter, candidate), candidate.header());
     let candidacy = Candidacy { ballot, ..Candidacy::plain(candidate.me().shard, &header) };

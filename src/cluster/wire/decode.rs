@@ -14,7 +14,7 @@ use super::{
 use crate::base::limits::{BUS_PACKET_BYTES_MAX, BUS_PLAIN_PACKET_BYTES_MAX, NODE_NAME_BYTES_MAX};
 use crate::base::text::is_label;
 use crate::cluster::id::{Epoch, ID_LEN, NodeId, ShardId};
-use crate::cluster::{Address, Deployment, NodeFlags};
+use crate::cluster::{Address, Deployment, NodeFlags, Obstacle};
 use crate::keyspace::{SLOT_BYTES, SlotSet};
 
 /// Size of the signature and the length at the start of a packet.
@@ -143,6 +143,9 @@ fn header(reader: &mut Reader<'_>, port: u16) -> Result<(Header, u16), Malformed
         deployment,
         run: reader.u16()?,
         is_at_first_place: own_flags & super::AT_FIRST_PLACE != 0,
+        stall: Obstacle::ALL
+            .into_iter()
+            .find(|&it| it as u8 == own_flags >> super::STALL_SHIFT & 3),
     };
     let header = Header {
         sender,

@@ -144,7 +144,8 @@ impl Writer {
                 self.out.extend_from_slice(super::EXTRA_SIGNATURE);
                 let members = if extra.has_members { super::HAS_MEMBERS } else { 0 };
                 let place = if extra.is_at_first_place { super::AT_FIRST_PLACE } else { 0 };
-                self.out.push(members | place);
+                let stall = extra.stall.map_or(0, |it| (it as u8) << super::STALL_SHIFT);
+                self.out.push(members | place | stall);
                 self.u64(extra.term_epoch);
             }
             None => self.zeros(super::UNUSED_BYTES),

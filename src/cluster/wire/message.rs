@@ -56,6 +56,14 @@ pub(crate) enum Message {
         shard: ShardId,
         lists: Lists<NodeId>,
     },
+    /// The sender has voted for `term` of another shard, and asks its own members to save that.
+    SaveVote {
+        term: Term<NodeId>,
+        record: SharedRecord,
+    },
+    VoteSaved {
+        term: Term<NodeId>,
+    },
     /// What the sender knows about the members of all shards (`leaders/records.rs`).
     Records {
         records: Vec<SharedRecord>,

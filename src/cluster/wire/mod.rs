@@ -33,6 +33,8 @@ const UNUSED_BYTES: usize = 2 * 4 + 8 + EXTRA_SIGNATURE.len() + 1 + 8;
 /// The bits in the flags of an [`Extra`].
 const HAS_MEMBERS: u8 = 1;
 const AT_FIRST_PLACE: u8 = 1 << 1;
+/// The two bits after these have the number of an [`super::Obstacle`], or 0.
+const STALL_SHIFT: u8 = 2;
 /// The last byte is the version of the shard protocol.
 const EXTRA_SIGNATURE: &[u8; 5] = b"rust\x01";
 /// The number of [`MessageKind::Shard`] on the bus, far from the numbers of other programs.
@@ -220,6 +222,8 @@ pub struct Extra {
     /// Whether the sender has started without nodes.conf at its present place
     /// (`peers/succession.rs`).
     pub is_at_first_place: bool,
+    /// Why the sender is stalled (`role/stall.rs`).
+    pub stall: Option<super::Obstacle>,
 }
 
 /// A gossip entry: data about another node.

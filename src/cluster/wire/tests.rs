@@ -261,6 +261,7 @@ fn any_header() -> impl Strategy<Value = Header> {
             state_ok,
             message_flags,
             extra: state_ok.then_some(Extra {
+                stall: crate::cluster::Obstacle::ALL.get(offset as usize % 4).copied(),
                 term_epoch: current,
                 has_members: offset % 2 == 0,
                 cluster: offset.try_into().ok(),

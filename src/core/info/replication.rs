@@ -18,7 +18,7 @@ pub(super) fn replication(core: &Core, _: &Totals, fields: &mut Fields) {
         fields.add("min_replicas_to_ack_good", core.quorum().acking_replicas());
     }
     if let Some(cluster) = &core.cluster
-        && (config.min_replicas_to_ack > 0 || cluster.members().is_governed())
+        && (config.min_replicas_to_ack.is_on() || cluster.members().is_governed())
     {
         shard(cluster, fields);
     }
@@ -61,7 +61,7 @@ fn shard(cluster: &Cluster, fields: &mut Fields) {
     fields.add("shard_members", ids.len());
     fields.add("shard_member_ids", ids.join(" "));
     fields.add("shard_members_changing", !members.former.is_empty());
-    fields.add("shard_replicas_to_ack", members.current.wanted_acks);
+    fields.add("shard_replicas_to_ack", members.current.wanted_acks());
     fields.add("shard_data_complete", shard.is_complete());
     fields
         .add("shard_lease", cluster.role.has_members() && cluster.role.has_lease(clock::now_ms()));

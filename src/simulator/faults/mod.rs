@@ -341,12 +341,7 @@ impl Faults {
     /// comes only after the operator has stepped in.
     async fn run_endless_script(&self, node: HostId, time: Duration, rng: &mut Rng) {
         let writes = self.may_strike(Fault::Kill, node) && rng.below(2) == 0;
-        let script = format!(
-            "EVAL \"if KEYS[1] then redis.call('SET', KEYS[1], 1) end \
-             for _ = 1, 1000 do redis.call('PING') end for _ = 1, {} do end\" {}",
-            (time + ms(500)).as_millis() * COUNT_PER_MS,
-            if writes { "1 {b}string0" } else { "0" }
-        );
+        let script = busy_script(time + ms(500), writes);
         if let Ok(mut connection) = Connection::open(address(node), time).await {
             let _ = connection.pipeline(&["CONFIG SET busy-reply-threshold 1", &script]).await;
         }
@@ -421,6 +416,16 @@ impl Faults {
         simulated::trace(format_args!("!! the links are {}", describe(&links)));
         links
     }
+}
+
+/// The request for a script that is busy for about `time`, if `busy-reply-threshold` is 1.
+pub fn busy_script(time: Duration, writes: bool) -> String {
+    format!(
+        "EVAL \"if KEYS[1] then redis.call('SET', KEYS[1], 1) end \
+         for _ = 1, 1000 do redis.call('PING') end for _ = 1, {} do end\" {}",
+        time.as_millis() * COUNT_PER_MS,
+        if writes { "1 {b}string0" } else { "0" }
+    )
 }
 
 pub fn up_to(longest: Duration, rng: &mut Rng) -> Duration {

@@ -90,7 +90,7 @@ impl Operator {
         self.insist(node, "CONFIG SET min-replicas-to-ack 1").await;
         // A failover in between keeps N, so the next primary must be told, too.
         let acks = |node: &Node| {
-            Some(node.core.cluster.as_ref()?.role.shard().members().current.wanted_acks)
+            Some(node.core.cluster.as_ref()?.role.shard().members().current.wanted.least)
         };
         let may_have_more =
             |&node: &HostId| self.nodes.look(node, acks).flatten().is_none_or(|it| it > 1);

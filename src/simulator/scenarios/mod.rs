@@ -15,6 +15,7 @@ mod promise;
 mod reshard;
 mod restart;
 mod scale;
+mod service;
 mod shard;
 mod small;
 

@@ -6,7 +6,7 @@ use proptest::proptest;
 
 use super::*;
 use crate::cluster::{Cluster, Leaders, Settings};
-use crate::shard::{Lists, Members, Proposal, Quorum, Term, Version, Voter};
+use crate::shard::{Acks, Lists, Members, Proposal, Quorum, Term, Version, Voter};
 
 const GOLDEN: [(&str, &str); 6] = [
     ("7.2 primary", include_str!("../../../../tests/data/nodes_conf/redis-7.2-primary.conf")),
@@ -339,7 +339,8 @@ proptest! {
 fn terms_and_members_survive_a_restart() {
     let mut cluster = loaded(GOLDEN[1].1);
     let [a, b] = [A, B].map(|id| NodeId::parse(id.as_bytes()).unwrap());
-    let (term, quorum) = (Term { epoch: 7, primary: a }, Quorum::new([a, b].into(), 1));
+    let (term, quorum) =
+        (Term { epoch: 7, primary: a }, Quorum::new([a, b].into(), Acks::MAJORITY));
     let version = Some(Version { term, number: 2 });
     let members = Members { version, current: quorum.clone(), former: Vec::new(), is_voted: true };
     let proposals = vec![Proposal { term: Term { epoch: 9, primary: b }, quorum }];
