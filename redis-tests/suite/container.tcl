@@ -279,6 +279,14 @@ proc wait_for_node {address port {timeout_ms 20000}} {
     } $timeout_ms
 }
 
+test "the file for nine pods differs from the one for six only in its shards" ours {
+    set objects [lmap file {kubernetes.yaml kubernetes-nine.yaml} {
+        regsub -all -line {^#.*\n|^.*--(cluster-bootstrap-nodes|min-replicas-to-ack),.*\n} [docker_file $file] ""
+    }]
+    assert_equal {*}$objects
+    assert_match "*nodes 9 *per-shard 2 *to-ack majority *" [options_in kubernetes-nine.yaml redis-0 127.0.1.1]
+}
+
 test "the nodes of a StatefulSet form a cluster, and find each other after a restart" ours {
     set root [new_root]
     set port [free_port]

@@ -1,0 +1,136 @@
+# A cluster of three shards with three members each. It loses no acknowledged write, and on three
+# machines it serves while any one of them is broken. Use this file in place of kubernetes.yaml:
+#
+#   kubectl create secret generic redis --from-literal=cluster-secret=$(openssl rand -hex 32)
+#   kubectl apply --filename .docker/kubernetes-nine.yaml
+#   kubectl scale statefulset/redis --replicas 9
+#
+# Applications use redis-cluster:6379. src/guide/containers.md shows how to grow, shrink and update.
+
+# The names of all pods, for the nodes themselves.
+apiVersion: v1
+kind: Service
+metadata:
+  name: redis
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: redis}
+  ports: [{name: redis, port: 6379}]
+---
+# One address that always leads to a ready pod, for the first connection of a client.
+apiVersion: v1
+kind: Service
+metadata:
+  name: redis-cluster
+spec:
+  selector: {app: redis}
+  ports: [{name: redis, port: 6379}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: redis
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app: redis}
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: redis
+spec:
+  podSelector:
+    matchLabels: {app: redis}
+  policyTypes: [Ingress]
+  ingress:
+    # Only the nodes reach the bus.
+    - from:
+        - podSelector:
+            matchLabels: {app: redis}
+      ports: [{port: 16379}]
+    # Clients are in this namespace, or in one with this label.
+    - from:
+        - podSelector: {}
+        - namespaceSelector:
+            matchLabels: {redis-client: "true"}
+      ports: [{port: 6379}, {port: 8080}]
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: redis
+spec:
+  # The number of pods is not set here, because each `kubectl apply` would return to it.
+  serviceName: redis
+  podManagementPolicy: Parallel
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Retain, whenDeleted: Retain}
+  selector:
+    matchLabels: {app: redis}
+  template:
+    metadata:
+      labels: {app: redis}
+    spec:
+      terminationGracePeriodSeconds: 60
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        fsGroup: 999
+        seccompProfile: {type: RuntimeDefault}
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {app: redis}
+      containers:
+        - name: redis
+          image: redis-rust
+          args: [--cluster-enabled, "yes", --cluster-name, redis.$(NAMESPACE),
+                 --cluster-secret, $(CLUSTER_SECRET),
+                 --cluster-seeds, redis.$(NAMESPACE).svc.cluster.local,
+                 --cluster-announce-hostname, $(POD).redis.$(NAMESPACE).svc.cluster.local,
+                 --cluster-announce-ip, $(POD_IP), --cluster-preferred-endpoint-type, hostname,
+                 --cluster-bootstrap-nodes, "9", --cluster-replicas-per-shard, "2",
+                 --cluster-node-timeout, "5000", --min-replicas-to-ack, majority,
+                 --cluster-auto-balance, "yes", --availability-zone, $(MACHINE),
+                 --appendonly, "yes", --http-port, "8080"]
+          env:
+            - name: CLUSTER_SECRET
+              valueFrom: {secretKeyRef: {name: redis, key: cluster-secret}}
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            # Behind the proxy of a service mesh, a node does not see the addresses of its peers.
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            # The nodes of a shard lie on different machines, as far as the pods do.
+            - name: MACHINE
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: bus, containerPort: 16379}
+            - {name: http, containerPort: 8080}
+          livenessProbe:
+            httpGet: {path: /livez, port: http}
+          readinessProbe:
+            httpGet: {path: /readyz, port: http}
+          resources:
+            limits: {memory: 512Mi}
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 2Gi}
