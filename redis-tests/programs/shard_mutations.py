@@ -45,6 +45,8 @@ MUTATIONS = [
      ("members.rs", "it == Some(true)", "it.is_some()")),
     ("5-complete-in-full-sync", "members=3 terms=1 writes=1 syncs=1",
      ("mod.rs", "self.position >= self.confirmed_max", "true")),
+    ("5-relieved-before-commit", "members=3 terms=2 writes=1 syncs=1",
+     ("mod.rs", "self.commit.and_then(|commit| commit.term)", "self.term")),
     ("5-no-election-by-all", "members=2 terms=1 writes=1 crashes=2",
      ("members.rs", "promises().all(|it| it.is_some())", "false")),
     ("6-no-joint-quorum", "members=3 spares=1 terms=1 writes=1 changes=1",

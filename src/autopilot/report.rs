@@ -101,6 +101,9 @@ impl Report {
 /// A primary is ready if it can commit. A replica is ready if it is in sync and counts for commits.
 fn is_ready(facts: &Facts, cluster: &Cluster, now_ms: u64) -> bool {
     let (shard, me) = (cluster.role.shard(), cluster.me());
+    if me.stall.is_some() {
+        return false;
+    }
     if me.is_primary() {
         let is_changing_members = !shard.members().former.is_empty();
         return cluster.role.has_lease(now_ms)

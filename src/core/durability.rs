@@ -55,7 +55,7 @@ impl Core {
     pub fn report_writes(&mut self) {
         let writes = self.writes();
         if let Some((cluster, env)) = self.cluster_and_env() {
-            cluster.with_role(|role, cx| role.note_writes(writes, env.now_ms, cx));
+            cluster.with_role(|role, cx| role.note_writes(writes, env, cx));
         }
     }
 
@@ -75,14 +75,15 @@ impl Core {
             true => (Some(self.log.end()).filter(|&end| end > kept), kept),
             false => (self.durability.next_commit_offset(), self.durability.committed_turn()),
         };
-        let lacks_replicas = self.cluster.as_deref().is_some_and(|cluster| {
+        let lacks_peers = self.cluster.as_deref().is_some_and(|cluster| {
             let serves = || cluster.role.has_lease(self.now.ms()) && self.quorum().is_reached();
-            cluster.role.has_members() && cluster.role.leads() && !serves()
+            let is_cut_off = cluster.has_slots() && !cluster.electorate().reaches_majority();
+            cluster.role.leads() && (is_cut_off || cluster.role.has_members() && !serves())
         });
         match awaited {
             Some(end) if end > kept => Writes::Wait { obstacle: Obstacle::Disk, progress },
-            None if !lacks_replicas => Writes::Commit,
-            _ => Writes::Wait { obstacle: Obstacle::Replicas, progress },
+            None if !lacks_peers => Writes::Commit,
+            _ => Writes::Wait { obstacle: Obstacle::Peers, progress },
         }
     }
 

@@ -215,6 +215,13 @@ impl WriteLimit {
     }
 }
 
+/// The time after which a script is busy. `None` means never.
+fn busy_threshold_ms(core: &Core) -> Option<u64> {
+    let own = Some(core.config.busy_reply_threshold).filter(|&ms| ms > 0);
+    let of_shard = core.cluster.as_ref().and_then(|it| it.role.busy_ms_max(&it.settings));
+    own.into_iter().chain(of_shard).min()
+}
+
 pub(super) fn has_written(core: &Core) -> bool {
     core.scripts.running.as_ref().is_some_and(|running| running.wrote)
 }
@@ -316,14 +323,14 @@ impl Host for ScriptHost<'_> {
 
     fn tick(&mut self) -> Tick {
         self.core.memory.poll_in_script(&self.core.config, &mut self.core.stats.system.allocator);
-        let threshold_ms = self.core.config.busy_reply_threshold;
+        let threshold_ms = busy_threshold_ms(self.core);
         let (Some(running), Some(_)) = (&mut self.core.scripts.running, &self.env.event_loop)
         else {
             return Tick::Continue;
         };
         if running.busy.is_none() {
             let elapsed_ms = running.elapsed_ms();
-            if threshold_ms == 0 || elapsed_ms < threshold_ms {
+            if threshold_ms.is_none_or(|threshold_ms| elapsed_ms < threshold_ms) {
                 return Tick::Continue;
             }
             let command = if running.is_eval { "SCRIPT KILL" } else { "FUNCTION KILL" };

@@ -258,6 +258,14 @@ impl<Id: Copy + Ord> Shard<Id> {
         self.confirmed_max.is_some() && self.position >= self.confirmed_max
     }
 
+    /// Whether the promise of this member counts like that of a complete member. If other members
+    /// have committed the mark of a later term without this one, they have all that it has
+    /// confirmed. So a former primary counts while it waits for a full copy.
+    fn counts_as_complete(&self) -> bool {
+        let committed = self.commit.and_then(|commit| commit.term);
+        self.is_complete() || self.confirmed_max.is_some_and(|confirmed| confirmed.term < committed)
+    }
+
     /// Whether this member may copy the log of [`Shard::term`]'s primary.
     pub fn may_follow(&self) -> bool {
         self.saved.lists.is_empty() || self.may_confirm()
@@ -334,7 +342,7 @@ impl<Id: Copy + Ord> Shard<Id> {
             term: self.term,
             promised: self.saved.promised,
             position: self.position,
-            is_complete: self.is_complete(),
+            is_complete: self.counts_as_complete(),
             members: self.members().clone(),
             grant: self.grant_left(now_ms),
             role,

@@ -20,7 +20,7 @@
 //!
 //! Without `slow=1`, some steps are merged. A node saves and loads at once. A replica confirms what
 //! it copies, and answers the primary's status at once. A candidate that proposes no quorum wins
-//! with the vote of the only voter. Replicas do not learn the commit point.
+//! with the vote of the only voter. Without `syncs`, replicas do not learn the commit point.
 
 #[allow(dead_code, unused_imports, reason = "a real node needs more than the model")]
 #[path = "../../src/shard/mod.rs"]

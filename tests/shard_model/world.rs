@@ -281,8 +281,8 @@ impl World {
         *self.outboxes.entry((node, state.now)).or_insert_with(|| {
             let mut status = node.shard.status(now, self.bounds.lease_ticks());
             if let Some(Status { role: Claim::Primary { commit, .. }, .. }) = &mut status {
-                // No decision of a replica depends on the commit point.
-                commit.take_if(|_| self.bounds.slow == 0);
+                // A replica needs the commit point only after it has dropped its data.
+                commit.take_if(|_| self.bounds.slow == 0 && self.bounds.budget.syncs == 0);
             }
             let status = status.map(|it| Message::Status(id, it));
             let ballot = node.shard.ballot(now).map(Message::Ballot);

@@ -263,19 +263,28 @@ impl Peers {
     pub(super) fn note_pong(&mut self, index: NodeIndex, now_ms: u64, cx: &mut Context) {
         let node = &mut self.nodes[index];
         node.pong_received_ms = now_ms;
-        node.ping_sent_ms = 0;
+        let ping_ms = std::mem::take(&mut node.ping_sent_ms);
+        let has_returned =
+            ping_ms != 0 && now_ms.saturating_sub(ping_ms) > cx.settings.node_timeout_ms / 2;
         if node.is(NodeFlags::PFAIL) {
             self.nodes.set_flags(index, NodeFlags::PFAIL, false);
             cx.out.mark(Todo::UPDATE_STATE);
         } else if node.has_failed() {
-            self.clear_failure_if_needed(index, now_ms, cx);
+            self.clear_failure_if_needed(index, has_returned, now_ms, cx);
         }
     }
 
     /// Ends the FAIL state of a node that answers again. The state of a primary with slots ends
     /// only after [`FAIL_UNDO`], so that a replica can take over first (Redis:
-    /// clearNodeFailureIfNeeded).
-    fn clear_failure_if_needed(&mut self, index: NodeIndex, now_ms: u64, cx: &mut Context) {
+    /// clearNodeFailureIfNeeded). Members need no such time. If their primary `has_returned` after
+    /// a silence, this node may have been the one that was cut off.
+    fn clear_failure_if_needed(
+        &mut self,
+        index: NodeIndex,
+        has_returned: bool,
+        now_ms: u64,
+        cx: &mut Context,
+    ) {
         let undo_ms = cx.settings.node_timeout_ms.saturating_mul(FAIL_UNDO);
         let serves = cx.routing.owns_slots(index);
         let node = &self.nodes[index];
@@ -283,6 +292,8 @@ impl Peers {
             "it is a replica"
         } else if !serves {
             "it is a master without slots"
+        } else if has_returned && node.reports_members() == Some(true) {
+            "its members decide whether it leads"
         } else if node.is_primary() && now_ms.saturating_sub(node.fail_ms) > undo_ms {
             "no other node took over its slots"
         } else {

@@ -336,6 +336,11 @@ impl Node {
         old.map(|at| reports.swap_remove(at)).is_some()
     }
 
+    /// Whether a primary may hand its role to the node.
+    pub(crate) fn may_take_over(&self) -> bool {
+        !self.is(NodeFlags::NOFAILOVER) && self.stall.is_none()
+    }
+
     #[inline]
     pub fn is_primary(&self) -> bool {
         self.is(NodeFlags::PRIMARY)

@@ -65,7 +65,7 @@ impl Role {
         if !self.collect_votes(env, cx) {
             return None;
         }
-        if cx.me().is_replica() && cx.settings.replica_no_failover && !manual {
+        if !self.has_own_log() && cx.settings.replica_no_failover && !manual {
             self.hand_back_ms = Some(env.now_ms);
         }
         Some(self.win())

@@ -121,7 +121,7 @@ impl Role {
             return Handover::Running;
         }
         let nodes = replicas.iter().filter_map(|id| cx.peers.nodes.with_id(id));
-        let mut willing = nodes.filter(|node| !node.is(NodeFlags::NOFAILOVER));
+        let mut willing = nodes.filter(|node| node.may_take_over());
         // The replica answers on its own link, which may open later than the link of this node.
         let mut candidates = willing.clone().filter(|node| {
             node.replica_of == Some(cx.myself()) && answers(node) && node.inbound.is_some()
@@ -173,11 +173,10 @@ impl Role {
             return;
         }
         let nodes = &cx.peers.nodes;
-        let successor = nodes.replicas_of(cx.myself()).map(|it| &nodes[it]).find(|node| {
-            !node.is(NodeFlags::NOFAILOVER | NodeFlags::FAILING)
-                && node.stall.is_none()
-                && self.shard.is_up_to_date(node.id, now_ms)
-        });
+        let successor = nodes
+            .replicas_of(cx.myself())
+            .map(|it| &nodes[it])
+            .find(|node| node.may_take_over() && self.shard.is_up_to_date(node.id, now_ms));
         if let Some((id, link)) = successor.map(|node| (node.id, node.link)) {
             log::info!("This node must not lead, so it hands over to replica {id}.");
             cx.peers.send(link, Body::MfStart);

@@ -3,7 +3,7 @@
 
 use super::{Context, NoFailover, Standing};
 use crate::cluster::wire::{Body, Header, MessageFlags};
-use crate::cluster::{Action, Copied, Env, NodeFlags, NodeId, NodeIndex, Outbox, Role, Todo};
+use crate::cluster::{Action, Copied, Env, NodeId, NodeIndex, Outbox, Role, Todo};
 
 /// The primary pauses writes for this many time limits (Redis: CLUSTER_MF_PAUSE_MULT).
 const PAUSE_LIMITS: u64 = 2;
@@ -256,7 +256,7 @@ impl Role {
         let is_suitable = |&index: &NodeIndex| {
             let node = &cx.peers.nodes[index];
             node.replica_of == Some(primary)
-                && !node.is(NodeFlags::NOFAILOVER)
+                && node.may_take_over()
                 && self.group(cx).hears(index, env.now_ms)
         };
         if is_suitable(&cx.myself()) && env.copied.age_ms.is_some() && self.shutdown.is_none() {

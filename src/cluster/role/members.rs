@@ -460,7 +460,7 @@ impl Role {
         }
     }
 
-    fn send_statuses(&mut self, now_ms: u64, cx: &mut Context) {
+    pub(super) fn send_statuses(&mut self, now_ms: u64, cx: &mut Context) {
         let timing = self.stalls.timing(now_ms, cx.settings);
         // A member that has restarted must not grant less than this primary already relies on.
         self.lease_end_ms = self.lease_end_ms.max(now_ms.saturating_add(timing.lease_ms));

@@ -6,7 +6,7 @@
 //! again. So each further replacement doubles the wait, until the shard has worked for a while.
 
 use super::Context;
-use crate::cluster::{Node, NodeFlags, NodeId, NodeIndex, Role, Settings, Todo};
+use crate::cluster::{Env, Node, NodeFlags, NodeId, NodeIndex, Role, Settings, Todo};
 use crate::shard::{Term, Timing};
 
 /// A replica watches a stalled primary for at most this long before the first replacement. In this
@@ -23,19 +23,19 @@ pub enum Obstacle {
     Disk = 1,
     /// A script is busy, or has stopped in the debugger.
     Script = 2,
-    /// Too few replicas confirm writes or grant a lease.
-    Replicas = 3,
+    /// Too few replicas confirm writes or grant a lease, or the node is in a minority.
+    Peers = 3,
 }
 
 impl Obstacle {
-    pub const ALL: [Obstacle; 3] = [Obstacle::Disk, Obstacle::Script, Obstacle::Replicas];
+    pub const ALL: [Obstacle; 3] = [Obstacle::Disk, Obstacle::Script, Obstacle::Peers];
 
     /// The end of a sentence such as "The node commits no writes, because".
     pub fn reason(self) -> &'static str {
         match self {
             Obstacle::Disk => "its disk does not take them",
             Obstacle::Script => "a script is busy",
-            Obstacle::Replicas => "too few replicas confirm them",
+            Obstacle::Peers => "it reaches too few working nodes",
         }
     }
 }
@@ -85,6 +85,11 @@ fn watch_ms(settings: &Settings) -> u64 {
     (settings.node_timeout_ms / 4).min(WATCH_MS_MAX)
 }
 
+/// The time without a commit after which a node is stalled.
+fn stall_ms(settings: &Settings) -> u64 {
+    settings.node_timeout_ms - watch_ms(settings)
+}
+
 impl Stalls {
     fn note_writes(&mut self, writes: Writes, now_ms: u64) {
         let has_worked = match (std::mem::replace(&mut self.writes, writes), writes) {
@@ -131,6 +136,10 @@ impl Stalls {
     pub(super) fn timing(&self, now_ms: u64, settings: &Settings) -> Timing {
         let end_ms = self.worked_ms.saturating_add(self.wait_ms(settings));
         let is_over = now_ms.saturating_sub(end_ms) > settings.node_timeout_ms;
+        if let Writes::Busy { .. } = self.writes {
+            // This node reads no answers now, so a lease would only delay a successor.
+            return Timing { lease_ms: 0, ..settings.timing() };
+        }
         if self.writes.obstacle().is_none() || is_over {
             return settings.timing();
         }
@@ -140,11 +149,11 @@ impl Stalls {
 
 impl Role {
     /// Call this at least ten times a second, also during a busy script.
-    pub fn note_writes(&mut self, writes: Writes, now_ms: u64, cx: &mut Context) {
+    pub fn note_writes(&mut self, writes: Writes, env: Env, cx: &mut Context) {
+        let now_ms = env.now_ms;
         let is_unsaved = self.shard.is_dirty() && cx.store.has_failed();
         self.stalls.note_writes(if is_unsaved { Writes::Fail } else { writes }, now_ms);
-        let limit_ms = cx.settings.node_timeout_ms - watch_ms(cx.settings);
-        let stall = self.stalls.obstacle_for(limit_ms, now_ms);
+        let stall = self.stalls.obstacle_for(stall_ms(cx.settings), now_ms);
         if std::mem::replace(&mut cx.peers.nodes.me_mut().stall, stall) != stall {
             match stall {
                 Some(it) => log::warn!("This node commits no writes, because {}.", it.reason()),
@@ -157,6 +166,11 @@ impl Role {
             let may_replace = node.stall.is_some() && self.can_serve_without(primary, now_ms, cx);
             self.stalls.watch(node, may_replace, now_ms, cx.settings);
         }
+        if matches!(writes, Writes::Busy { .. }) && self.shard.has_committed_mark() {
+            // The predecessor of this primary may be busy, too, until it hears of a commit.
+            self.update_position(env.copied, cx);
+            self.send_statuses(now_ms, cx);
+        }
     }
 
     /// Whether this replica could win an election and commit writes without the stalled nodes.
@@ -166,12 +180,23 @@ impl Role {
         let has_obstacle = matches!(self.stalls.writes, Writes::Paused | Writes::Fail)
             || self.stalls.obstacle_for(watch_ms(cx.settings), now_ms).is_some();
         let working = nodes.replicas_of(primary).filter(|&it| works(it)).count();
-        // A plain cluster keeps the rules of Redis.
-        (self.has_members() || cx.settings.has_seeds())
+        self.replaces_stalled_primaries(cx.settings)
             && primary != cx.myself()
             && !has_obstacle
             && working > self.members(cx).replicas_to_ack()
+            && self.electorate(cx).reaches_majority()
             && self.electorate(cx).elects(works)
+    }
+
+    /// A plain cluster keeps the rules of Redis.
+    fn replaces_stalled_primaries(&self, settings: &Settings) -> bool {
+        self.has_members() || settings.has_seeds()
+    }
+
+    /// The time after which a script must count as busy, whatever `busy-reply-threshold` says. A
+    /// silent node would neither get a longer wait, nor hear of its successor.
+    pub fn busy_ms_max(&self, settings: &Settings) -> Option<u64> {
+        self.replaces_stalled_primaries(settings).then(|| stall_ms(settings))
     }
 
     /// Whether this replica should replace its primary, which answers but is stalled.

@@ -145,6 +145,32 @@ fn a_long_script_gets_twice_the_time_on_the_next_primary() {
     });
 }
 
+/// The former primary has dropped its keys, and the busy successor gives it no copy.
+#[test]
+fn a_script_that_is_sent_again_at_once_does_not_stop_the_shard() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 1, 2, &format!("{QUORUM}\nbusy-reply-threshold 1"));
+        (1..3).for_each(|node| scenario.order(node, "CONFIG SET repl-diskless-sync-delay 1"));
+        scenario.run_script(0, 5 * TIMEOUT, false);
+        let second = scenario.owner(slot_of("b")).unwrap();
+        scenario.run_script(second, 7 * TIMEOUT, false);
+        scenario.wait_for_service(&[3 - second], TIMEOUT);
+        scenario.finish();
+    });
+}
+
+/// The primary has a lease, and too few nodes report it for FAIL.
+#[test]
+fn a_primary_that_reaches_only_half_of_the_primaries_is_replaced() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::new(seed, 9, QUORUM);
+        scenario.start_cluster(4, |node| Some(node % 4));
+        scenario.converge();
+        [1, 2].into_iter().for_each(|other| scenario.cut_port(0, other, BUS_PORT));
+        scenario.wait_for_service(&[4, 8], 10 * TIMEOUT);
+    });
+}
+
 #[test]
 fn members_elect_although_most_primaries_are_gone() {
     for_each_seed(0..1, |seed| {
