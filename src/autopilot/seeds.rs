@@ -46,7 +46,7 @@ impl Answer {
     /// an owner on both sides.
     fn belongs_to(&self, cluster: &Cluster) -> bool {
         match (cluster.peers.cluster_id(), &self.greeting.stage) {
-            (_, Stage::OtherName {}) => false,
+            (_, Stage::OtherName {} | Stage::HasLeft {}) => false,
             (Some(_), _) => self.cluster == cluster.peers.cluster_id(),
             _ if cluster.nodes().find(&self.node).is_some() => true,
             (None, Stage::Member { assigned }) => {

@@ -356,6 +356,11 @@ impl Client {
         }
     }
 
+    /// Whether a command waits for the reports of all nodes. It works in any role of this node.
+    pub fn awaits_view(&self) -> bool {
+        self.kept_command().is_some_and(|kept| kept.awaited == Awaited::View)
+    }
+
     /// Returns the protocol version for push messages to this client.
     #[inline]
     pub fn push_protocol(&self) -> Protocol {

@@ -26,6 +26,8 @@ const RANGES_PER_MAP: usize = 256;
 const WAIT_MS: u64 = 1000;
 /// After this time without an answer, a question also goes through a third node.
 const RELAY_MS: u64 = 200;
+/// A handshake usually ends within this time.
+const HANDSHAKE_MS: u64 = 1000;
 
 /// The state of this file. Only `former_shards` survives a restart.
 #[derive(Debug, Default)]
@@ -415,12 +417,12 @@ impl Cluster {
         }
     }
 
-    /// After FORGET or half a handshake, a node knows this node, but is unknown here. It still
+    /// After FORGET, LEAVE or half a handshake, a node knows this one, but is unknown here. It
     /// redirects clients, so it must follow the owners, as in Redis. A handshake that is under way
     /// needs no map, and all strangers together get one map between two cron runs.
     pub(super) fn on_digest_of_stranger(&mut self, link: LinkId, digest: u64, now_ms: u64) {
         let created_ms = self.peers.links().get(link).map_or(now_ms, |link| link.created_ms);
-        if now_ms.saturating_sub(created_ms) > self.settings.node_timeout_ms
+        if now_ms.saturating_sub(created_ms) > HANDSHAKE_MS
             && self.ownership.sent_maps == 0
             && digest != self.slot_states.map_digest()
         {

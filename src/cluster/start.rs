@@ -153,9 +153,13 @@ impl Cluster {
     ) -> Result<Cluster, NodesConfError> {
         let file = NodesConf::parse(text, Rng::seeded(rng.next_u64()), now_ms)?;
         let saved = file.additions;
+        if saved.affiliation.has_left() && settings.has_seeds() {
+            // The node is wanted again. For example, a StatefulSet grows on its old volumes.
+            return Ok(Cluster::new(settings, rng, now_ms));
+        }
         let leaders = Leaders::restore(file.current_epoch, file.last_vote_epoch, saved.shards);
         let mut cluster = Cluster::assemble(settings, file.nodes, leaders, saved.member, rng);
-        cluster.peers.restore(saved.affiliation, saved.first_place, &cluster.settings);
+        cluster.peers.restore(saved.affiliation, saved.first_place);
         cluster.store.restore(saved.autopilot, saved.failover_group.is_some());
         let shard = cluster.me().shard;
         cluster.ownership.former_shards = saved.former_shards;

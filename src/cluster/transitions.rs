@@ -335,13 +335,18 @@ impl Cluster {
     }
 
     /// Processes the news that another node has forgotten this node. That completes CLUSTER LEAVE.
+    /// This node keeps its tables, because clients with an old map still need its redirects.
     pub(super) fn on_forgotten(&mut self, env: Env) {
         // A replica that was down when its shard ended still counts as a replica of this node.
         let works = |replica| !self.nodes()[replica].is(NodeFlags::FAILING);
         let is_followed = self.nodes().replicas_of(self.myself()).any(works);
         let is_empty = self.me().is_primary() && !self.has_slots() && !self.slot_states.is_keeper();
         if self.peers.is_leaving_cluster() && is_empty && !is_followed {
-            self.forget_everything(ResetKind::Hard, env);
+            let epoch = self.leaders.current_epoch();
+            self.reset_identity();
+            self.leaders.note_epoch(epoch);
+            self.store.reset(&mut self.out);
+            self.found_empty_shard(false, env);
             self.peers.note_left();
             self.out.actions.push(Action::DropData);
             self.out.notify(Notice::HasLeft);

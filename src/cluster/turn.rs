@@ -106,7 +106,7 @@ impl Cluster {
     pub(super) fn update_state(&mut self, now_ms: u64) {
         self.update_slots();
         self.out.todo.remove(Todo::UPDATE_STATE);
-        self.routing.update(now_ms, &self.peers.nodes, &self.role, &self.settings);
+        self.routing.update(now_ms, &self.peers, &self.role, &self.settings);
     }
 
     /// Requests work for [`Cluster::before_sleep`].

@@ -76,6 +76,7 @@ impl Core {
         let stays = |client: &Client| {
             client.is(Flags::SENTINEL | Flags::REPLICA | Flags::PRIMARY | Flags::MONITOR)
                 || matches!(client.blocked, Some(Blocked::Shutdown))
+                || client.awaits_view()
         };
         let clients = self.clients.in_order(None).filter(|client| !stays(client));
         let tokens: Vec<usize> = clients.map(|client| client.token).collect();

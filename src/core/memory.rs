@@ -74,7 +74,7 @@ impl Core {
     }
 
     /// Whether the next request would evict keys or be refused.
-    pub fn exceeds_maxmemory(&self) -> bool {
+    fn exceeds_maxmemory(&self) -> bool {
         let limit = self.memory.limits().evict_bytes;
         limit > 0 && counted_bytes(&self.keyspace, self.uncounted_bytes()) > limit
     }

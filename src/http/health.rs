@@ -72,6 +72,7 @@ fn disk_trouble(core: &Core) -> Option<&'static str> {
 fn cluster(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
     Some(match cluster.routing.state() {
+        _ if cluster.peers.has_left_cluster() => Err("this node has left its cluster".into()),
         State::Ok => Ok("accepts commands".into()),
         State::Fail => Err(trouble(core, cluster)),
     })
@@ -111,7 +112,6 @@ fn trouble(core: &Core, cluster: &Cluster) -> String {
     let status = core.autopilot_status();
     match status.activity {
         Activity::Forming => return format!("this node waits, because {}", status.reason),
-        Activity::Left => return "this node has left its cluster".into(),
         _ if status.lost_slots > 0 => {
             return format!("the keys of {} slots are lost", status.lost_slots);
         }

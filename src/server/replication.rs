@@ -131,7 +131,7 @@ impl EventLoop {
     }
 
     fn unblock_all(&mut self, core: &mut Core) {
-        let waiting = core.clients.in_order(None);
+        let waiting = core.clients.in_order(None).filter(|client| !client.awaits_view());
         let waiting = waiting.filter(|client| matches!(client.blocked, Some(Blocked::Waits(_))));
         let error = Error::Custom(
             "UNBLOCKED force unblock from blocking operation, instance state changed (master -> \

@@ -8,6 +8,10 @@
 //! A cluster that has formed from `cluster-seeds` has an ID. A node stores this ID once, and names
 //! it in each packet. Nodes with different IDs do not talk, so two clusters never merge. A cluster
 //! that an operator has created or restored has no ID.
+//!
+//! A node that has left has a new node ID, which no other node knows. It still pings the others,
+//! and learns from their answers where to redirect clients. It accepts no link of theirs, so no
+//! handshake brings it back.
 
 use std::num::NonZeroU64;
 
@@ -15,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Context;
 use crate::cluster::wire::{Body, Header};
-use crate::cluster::{LinkId, NodeId, NodeIndex, Notice, Peers, Routing, Settings, Urgency};
+use crate::cluster::{Ends, LinkId, NodeId, NodeIndex, Notice, Peers, Routing, Settings, Urgency};
 
 /// The random ID of a cluster that has formed from `cluster-seeds`.
 pub type ClusterId = NonZeroU64;
@@ -36,6 +40,12 @@ enum Course {
     HasLeft,
 }
 
+impl Affiliation {
+    pub(crate) fn has_left(&self) -> bool {
+        self.course == Course::HasLeft
+    }
+}
+
 impl Peers {
     pub fn cluster_id(&self) -> Option<ClusterId> {
         self.affiliation.id
@@ -52,7 +62,7 @@ impl Peers {
     }
 
     pub fn has_left_cluster(&self) -> bool {
-        self.affiliation.course == Course::HasLeft
+        self.affiliation.has_left()
     }
 
     /// Stores the ID of the cluster that this node joins.
@@ -106,8 +116,10 @@ impl Peers {
             let why = "is in another cluster. Clusters never merge";
             self.warn_of_peer(link, header.sender, why, now_ms, cx.out);
         }
+        let is_inbound = || self.links.get(link).is_some_and(|link| link.inbound);
+        let is_outside = self.has_left_cluster() && is_inbound();
         // A new node joins only where its own seeds lead, whoever calls it.
-        if is_other || self.is_new(cx.settings, cx.routing) || self.has_left_cluster() {
+        if is_other || self.is_new(cx.settings, cx.routing) || is_outside {
             if self.is_new(cx.settings, cx.routing)
                 && let Some(id) = theirs
             {
@@ -124,16 +136,11 @@ impl Peers {
         true
     }
 
-    /// Call this when CLUSTER LEAVE has made this node forget its cluster.
+    /// Call this at the end of CLUSTER LEAVE. The links end, because they belong to the former ID.
     pub(crate) fn note_left(&mut self) {
         self.affiliation.change(Urgency::Sync).course = Course::HasLeft;
-    }
-
-    /// Call this at the start. A node that has left, and that starts again with seeds, is wanted
-    /// again. For example, a StatefulSet grows on its old volumes.
-    pub(super) fn end_absence(&mut self, settings: &Settings) {
-        if self.has_left_cluster() && settings.has_seeds() {
-            self.affiliation.change(Urgency::Write).course = Course::Stays;
+        for node in self.nodes.indexes() {
+            self.kill_links(node, Ends::All);
         }
     }
 }

@@ -446,7 +446,8 @@ impl Peers {
     }
 
     /// Takes the time of a newer pong from gossip, so that this node can skip a ping. Does nothing
-    /// if the node is reported as failing, or if this node waits for its pong.
+    /// if the node is reported as failing, or if this node waits for its pong. A node that has
+    /// left skips no ping, because nobody tells it of a failover unasked.
     fn process_pong_time(
         &mut self,
         about: NodeIndex,
@@ -456,6 +457,7 @@ impl Peers {
     ) {
         let fails = entry.flags.intersects(NodeFlags::FAILING);
         if fails
+            || self.has_left_cluster()
             || self.nodes[about].ping_sent_ms != 0
             || self.count_failure_reports(about, now_ms, settings) > 0
         {

@@ -154,15 +154,9 @@ impl Peers {
     }
 
     /// The reverse of [`Peers::saved`], at the start.
-    pub(crate) fn restore(
-        &mut self,
-        affiliation: Affiliation,
-        first_place: Option<FirstPlace>,
-        settings: &Settings,
-    ) {
+    pub(crate) fn restore(&mut self, affiliation: Affiliation, first_place: Option<FirstPlace>) {
         self.affiliation = Counted::restored(affiliation);
         self.first_place = Counted::restored(first_place);
-        self.end_absence(settings);
     }
 
     /// Applies the settings that describe this node (Redis: clusterUpdateMyselfFlags,

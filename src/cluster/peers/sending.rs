@@ -234,7 +234,8 @@ impl Peers {
         }
         if connected {
             let knows = |node| self.nodes[node].knows_client_extensions;
-            let has_client_extensions = node.is_some_and(knows);
+            // An unknown node of this program may have left, and still redirect clients.
+            let has_client_extensions = node.map_or(has_digest, knows);
             let content = Content::Heartbeat { kind, now_ms, has_client_extensions, has_digest };
             self.queue.push(Queued::Packet(vec![link], Outgoing { content, election: None }));
         }

@@ -21,7 +21,7 @@ pub use self::table::SlotTable;
 pub(super) use self::table::{Open, Row};
 
 use crate::base::limits::SLOTS;
-use crate::cluster::{Electorate, NodeFlags, NodeIndex, Nodes, Role, Settings};
+use crate::cluster::{Electorate, NodeFlags, NodeIndex, Nodes, Peers, Role, Settings};
 use crate::keyspace::Slot;
 use crate::slot_map::Ranges;
 
@@ -179,11 +179,13 @@ impl Routing {
     }
 
     /// Computes the cluster state and the number of primaries with slots.
-    pub(crate) fn update(&mut self, now_ms: u64, nodes: &Nodes, role: &Role, settings: &Settings) {
+    pub(crate) fn update(&mut self, now_ms: u64, peers: &Peers, role: &Role, settings: &Settings) {
+        let nodes = &peers.nodes;
         // CLUSTER INFO shows the number of primaries, also while this node does not serve.
         self.count_owners(nodes);
         self.first_look_ms.get_or_insert(now_ms);
-        let primary = nodes.me().is_primary();
+        // A node that has left only redirects, so it needs none of the delays.
+        let primary = nodes.me().is_primary() && !peers.has_left_cluster();
         // With members, the election has shown that no replica has taken over.
         let fresh = self.has_just_started(now_ms) && !role.has_members();
         if primary && self.state == State::Fail && (fresh || role.is_recovering()) {

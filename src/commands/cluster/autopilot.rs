@@ -53,6 +53,11 @@ pub fn cluster_leave(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cancels = has_option(ctx, "CANCEL").map_err(|_| {
         Error::err("syntax error. Send CLUSTER LEAVE to the node that should leave")
     })?;
+    let peers = &cluster(ctx)?.peers;
+    if !cancels && (peers.is_leaving_cluster() || peers.has_left_cluster()) {
+        ctx.client.reply.ok();
+        return Ok(());
+    }
     check_available(ctx, cancels)?;
     if !cancels {
         let has_limit = ctx.core.config.maxmemory.is_set() && ctx.core.keyspace.is_cluster();

@@ -104,10 +104,12 @@ pub fn cluster_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Returns the shards with their nodes, in the order in which this node learned of them. Nodes in
-/// handshake are left out, because they have no shard yet.
+/// handshake are left out, because they have no shard yet. So is this node after CLUSTER LEAVE.
 fn shards(cluster: &Cluster) -> Vec<(ShardId, Vec<NodeIndex>)> {
     let mut shards: Vec<(ShardId, Vec<NodeIndex>)> = Vec::new();
-    let known = cluster.nodes().iter().filter(|(_, node)| !node.is(NodeFlags::HANDSHAKE));
+    let mut hidden = NodeFlags::HANDSHAKE;
+    hidden.set(NodeFlags::MYSELF, cluster.peers.has_left_cluster());
+    let known = cluster.nodes().iter().filter(|(_, node)| !node.is(hidden));
     for (index, node) in known {
         match shards.iter_mut().find(|(shard, _)| *shard == node.shard) {
             Some((_, nodes)) => nodes.push(index),

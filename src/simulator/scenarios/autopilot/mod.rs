@@ -5,6 +5,7 @@ mod cases;
 mod differences;
 mod growth;
 mod identity;
+mod leaving;
 mod silence;
 
 use std::collections::BTreeSet;

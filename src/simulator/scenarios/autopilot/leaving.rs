@@ -1,0 +1,66 @@
+//! CLUSTER LEAVE comes to its end, and the node does no harm afterwards.
+
+use super::SLOT;
+use crate::io::simulated::{self, Crash, HostId, Suspended};
+use crate::simulator::scenarios::{PATIENCE, Scenario, TIMEOUT};
+use crate::simulator::{address, for_each_seed, ms, operator};
+
+impl Scenario {
+    fn leave(&self, node: HostId) {
+        self.order(node, "CLUSTER LEAVE");
+        self.run_until("the leave", PATIENCE, || !self.members().contains(&node));
+    }
+
+    fn replica_of_slot(&self) -> HostId {
+        self.shard_of(SLOT).into_iter().find(|&node| !self.is_primary(node)).unwrap()
+    }
+}
+
+#[test]
+fn a_node_that_has_left_follows_moves_and_failovers() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 3, 1, "cluster-announce-client-port 7777");
+        let leaver = scenario.owner(SLOT).unwrap();
+        let assert_redirect = || {
+            let owner = scenario.owner(SLOT).unwrap();
+            let reply = scenario.call(leaver, "GET b").to_string();
+            let expected = format!("MOVED 3300 {}:7777", address(owner).ip());
+            assert!(reply.ends_with(&expected), "{reply}");
+            let slots = scenario.call(leaver, "CLUSTER SLOTS").to_string();
+            assert!(slots.contains(scenario.id(owner).as_str()), "{slots}");
+        };
+        scenario.leave(leaver);
+        assert_redirect();
+        scenario.wait_until_settled(2);
+        for node in scenario.shard_of(SLOT).into_iter().take(2) {
+            scenario.order(node, "CLUSTER LEAVE");
+        }
+        scenario.wait_until_settled(1);
+        assert_redirect();
+        scenario.stop(scenario.owner(SLOT).unwrap(), Crash::Kill);
+        scenario.run_until("the failover", PATIENCE, || scenario.owner(SLOT).is_some());
+        scenario.run_for(TIMEOUT);
+        assert_redirect();
+        assert_eq!(scenario.call(leaver, "CLUSTER SHARDS").elements().len(), 1);
+        scenario.order(leaver, "CLUSTER LEAVE");
+    });
+}
+
+#[test]
+fn cluster_leave_outlasts_a_failover() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::founded(seed, 1, 3, "cluster-enabled no\nfailover-group shop");
+        let mut nodes = scenario.members();
+        nodes.sort_by_key(|&node| !scenario.is_primary(node));
+        let (leaver, successor, slow) = (nodes[seed as usize % 2], nodes[2], nodes[3]);
+        // The command waits for the report of this node.
+        simulated::suspend(slow, Suspended::All);
+        scenario.begin(async move { _ = operator::order(leaver, "CLUSTER LEAVE").await.unwrap() });
+        scenario.run_for(ms(10));
+        scenario.order(successor, "CLUSTER FAILOVER");
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(successor));
+        scenario.run_for(ms(50));
+        scenario.repair();
+        scenario.run_until("the leave", PATIENCE, || !scenario.members().contains(&leaver));
+    });
+}
