@@ -333,7 +333,12 @@ impl Peers {
         if !self.nodes[sender].is_replica() {
             self.nodes.set_as_replica(sender, cx.out);
         }
-        if let Some(primary) = self.nodes.find(&primary_id)
+        let primary = self.nodes.find(&primary_id);
+        if primary.is_none() && self.nodes[sender].replica_of.is_some() {
+            // The sender may have an old nodes.conf, which names a primary that is forgotten.
+            self.nodes.set_primary_of(sender, None, cx.out);
+        }
+        if let Some(primary) = primary
             && primary != sender
             && self.nodes[sender].replica_of != Some(primary)
         {

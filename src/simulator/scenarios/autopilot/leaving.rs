@@ -2,8 +2,8 @@
 
 use super::SLOT;
 use crate::io::simulated::{self, Crash, HostId, Suspended};
-use crate::simulator::scenarios::{PATIENCE, Scenario, TIMEOUT};
-use crate::simulator::{address, for_each_seed, ms, operator};
+use crate::simulator::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
+use crate::simulator::{NODES_CONF, address, for_each_seed, ms, operator};
 
 impl Scenario {
     fn leave(&self, node: HostId) {
@@ -62,5 +62,22 @@ fn cluster_leave_outlasts_a_failover() {
         scenario.run_for(ms(50));
         scenario.repair();
         scenario.run_until("the leave", PATIENCE, || !scenario.members().contains(&leaver));
+    });
+}
+
+/// A failing disk keeps the nodes.conf from before the replica has changed its shard.
+#[test]
+fn a_replica_that_restarts_with_a_forgotten_primary_gets_a_new_role() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::founded(seed, 2, 1, ["", QUORUM][seed as usize % 2]);
+        let replica = scenario.replica_of_slot();
+        let text = simulated::host(replica, |host| host.disk.read(NODES_CONF).unwrap().to_vec());
+        scenario.leave(scenario.owner(SLOT).unwrap());
+        scenario.wait_until_settled(1);
+        scenario.stop(replica, Crash::Kill);
+        simulated::host(replica, |host| host.disk.write(NODES_CONF, &text));
+        scenario.start(replica);
+        scenario.wait_until_settled(1);
+        assert!(scenario.shard_of(SLOT).contains(&replica));
     });
 }
