@@ -16,10 +16,19 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     if layout.is_manual() || !is_quiet || !layout.view.is_calm {
         return;
     }
-    if layout.shards.iter().all(is_full)
-        && let Some((replica, primary)) = better_spare(layout).or_else(|| better_replica(layout))
-    {
-        return add_replica(layout, replica, primary, APART, plan);
+    if layout.shards.iter().all(is_full) {
+        // The lender lacks a node for a while. It must still commit, and have a second copy.
+        let can_lend = |shard: &Shard| {
+            !layout.has_slots(shard) || layout.size > layout.view.policy.acks.max(1) + 1
+        };
+        let better = better_spare(layout).or_else(|| better_replica(layout, can_lend));
+        if let Some((replica, primary)) = better {
+            return add_replica(layout, replica, primary, APART, plan);
+        }
+        if !layout.shards.iter().all(can_lend) && better_replica(layout, |_| true).is_some() {
+            let text = "Nodes of one shard may fail together. Start a spare to move them apart.";
+            plan.warnings.push(text.into());
+        }
     }
     if nodes.iter().all(|node| node.is_ready) {
         spread_primaries(layout, plan);
@@ -59,13 +68,12 @@ fn better_spare(layout: &Layout<'_>) -> Option<(Index, Index)> {
     })
 }
 
-/// The first half of an exchange of replicas: a replica, and the primary of its next shard. Its
-/// present shard lacks a node for a while, so that shard must be able to commit without it.
-fn better_replica(layout: &Layout<'_>) -> Option<(Index, Index)> {
+/// The first half of an exchange of replicas: a replica, and the primary of its next shard.
+fn better_replica(
+    layout: &Layout<'_>,
+    can_lend: impl Fn(&Shard) -> bool,
+) -> Option<(Index, Index)> {
     let shards = distinct(layout);
-    let can_lend = |shard: &Shard| {
-        !layout.has_slots(shard) && layout.size > 1 || layout.size > layout.view.policy.acks + 1
-    };
     let exchange = |from: &Shard, to: &Shard| {
         let improves = |&moved: &Index| {
             let others_work = from.nodes.iter().all(|&it| it == moved || layout[it].is_ready);

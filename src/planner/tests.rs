@@ -306,3 +306,17 @@ fn no_shard_gives_up_a_copy_for_nodes_that_leave() {
     let steps = plan(&view).steps;
     assert!(steps.is_empty(), "{steps:?}");
 }
+
+#[test]
+fn no_shard_lends_its_only_replica_for_a_better_placement() {
+    let mut view = cluster(3, 0, |_| 0);
+    view.policy = Policy { shape: Shape::Shards { replicas: 1 }, ..Policy::default() };
+    (0..3).for_each(|primary| view.nodes[primary].domain = primary);
+    view.nodes.extend((0..3).map(|primary| node(primary, Some(primary))));
+    let crowded = plan(&view);
+    assert!(crowded.steps.is_empty() && crowded.warnings[0].contains("Start a spare"));
+    view.nodes.push(node(0, None));
+    settle(&mut view);
+    let is_apart = |it: &Node| it.primary.is_none_or(|at| view.nodes[at].domain != it.domain);
+    assert!(view.nodes.iter().all(is_apart) && plan(&view).warnings.is_empty());
+}
