@@ -23,6 +23,9 @@ pub(super) struct Balancing {
     /// Whether the last look has found the slots uneven. One look may show a passing state, so a
     /// balance needs two such looks in a row.
     was_uneven: bool,
+    /// The warning of an earlier plan. It stands while the primaries measure again, and its
+    /// figures stay the same, so that it is announced once.
+    lack_of_room: Option<String>,
 }
 
 impl Balancing {
@@ -53,6 +56,11 @@ impl Balancing {
         now_ms: u64,
     ) -> Option<Change> {
         self.measuring_ms = plan.needs_usage.then(|| self.measuring_ms.unwrap_or(now_ms));
+        if !plan.needs_usage {
+            let earlier = self.lack_of_room.take();
+            self.lack_of_room = plan.lack_of_room.take().map(|new| earlier.unwrap_or(new));
+        }
+        plan.warnings.extend(self.lack_of_room.clone());
         let mut is_due = plan.is_growing && !plan.steps.is_empty();
         if plan.urge == Some(Urge::Automatic) {
             let is_uneven = !std::mem::take(&mut plan.steps).is_empty();

@@ -90,6 +90,7 @@ mod tests {
                 biggest_key: Some((text.into(), 1)),
                 hottest_key: Some((text.into(), 2)),
                 arrivals: vec![arrival; count],
+                ..Measured::default()
             };
             Facts { failure: Some(text.into()), measured: Some(measured), ..Facts::default() }
         };

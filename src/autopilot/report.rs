@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Settings, Setup, checks};
 use crate::cluster::{Cluster, Env, NodeId, OpenSlot, SlotSet};
-use crate::planner::SlotUse;
+use crate::planner::{Footprint, SlotUse};
 
 /// Open slots are abandoned after this time without progress, or after a longer node timeout.
 const ABANDONED_MS: u64 = 3000;
@@ -46,6 +46,7 @@ pub struct Facts {
 pub struct Measured {
     /// The slots that have keys or commands, in order.
     pub slots: Vec<SlotUse>,
+    pub footprint: Footprint,
     #[serde(default, deserialize_with = "checks::key_with_figure")]
     pub biggest_key: Option<(String, u64)>,
     #[serde(default, deserialize_with = "checks::key_with_figure")]

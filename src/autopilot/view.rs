@@ -212,7 +212,8 @@ fn add_report(
         Some(OpenSlot { slot, peer: shard_of(&peer)?, is_importing, has_keys, is_abandoned })
     };
     node.open_slots = report.open_slots.iter().filter_map(open).collect();
-    let Some(Measured { slots, biggest_key, hottest_key, arrivals }) = &report.facts.measured
+    let Some(Measured { slots, footprint, biggest_key, hottest_key, arrivals }) =
+        &report.facts.measured
     else {
         return;
     };
@@ -224,5 +225,10 @@ fn add_report(
     let arrivals =
         arrivals.iter().filter_map(|(from, slots)| Some((shard_of(from)?, slots.clone())));
     let (biggest_key, hottest_key) = (biggest_key.clone(), hottest_key.clone());
-    node.usage = Some(Usage { biggest_key, hottest_key, arrivals: arrivals.collect() });
+    node.usage = Some(Usage {
+        footprint: *footprint,
+        biggest_key,
+        hottest_key,
+        arrivals: arrivals.collect(),
+    });
 }

@@ -129,6 +129,10 @@ impl Core {
             .slot_usage
             .get_or_insert_with(|| SlotUsage::begin(stats.commands_processed, now_ms));
         usage.is_urgent |= is_urgent;
+        let usage = self.stats.slot_usage.as_ref().filter(|usage| usage.is_complete())?;
+        let slots =
+            usage.slots(|slot| self.keyspace.keys_in_slot(slot) as u64, self.keyspace_bytes());
+        let key_bytes = slots.iter().map(|it| it.bytes).sum();
         let key = |(name, figure): (&[u8], u64)| {
             (String::from_utf8_lossy(&repr(redact::for_log(name))).into(), figure)
         };
@@ -139,8 +143,9 @@ impl Core {
                 && is_recent
         };
         let arrivals = self.migration.slots.jobs().filter(has_arrived);
-        usage.is_complete().then(|| Measured {
-            slots: usage.slots(|slot| self.keyspace.keys_in_slot(slot) as u64),
+        Some(Measured {
+            slots,
+            footprint: self.footprint(key_bytes, usage.expiring_fraction()),
             biggest_key: usage.biggest_key().map(key),
             hottest_key: usage.hottest_key().map(key),
             arrivals: arrivals.map(|job| (job.facts.source, job.facts.slots.clone())).collect(),

@@ -7,8 +7,9 @@ use crate::base::limits::DEBUGGER_EXTRA_BYTES_MIN;
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::config::MaxMemory;
-use crate::keyspace::eviction::Evicted;
-use crate::memory::{Budget, DbOverhead, MemoryUsage, counted_bytes};
+use crate::keyspace::eviction::{Evicted, EvictionScope};
+use crate::memory::{Budget, DbOverhead, MemoryUsage, counted_bytes, eviction_policy};
+use crate::planner::Footprint;
 
 /// A session of SCRIPT DEBUG YES may have `maxmemory / DEBUGGER_PART` bytes on top of `maxmemory`.
 const DEBUGGER_PART: usize = 16;
@@ -77,6 +78,40 @@ impl Core {
     fn exceeds_maxmemory(&self) -> bool {
         let limit = self.memory.limits().evict_bytes;
         limit > 0 && counted_bytes(&self.keyspace, self.uncounted_bytes()) > limit
+    }
+
+    /// Whether memory is above `maxmemory`, and no key may be evicted.
+    pub fn is_out_of_memory(&self) -> bool {
+        self.exceeds_maxmemory()
+            && !self.keyspace.can_evict(eviction_policy(self.config.maxmemory_policy))
+    }
+
+    /// The memory of the keys and their tables: all that has no other known use.
+    pub(super) fn keyspace_bytes(&self) -> u64 {
+        let usage = self.memory_usage(self.clients.totals().bytes, Vec::new());
+        let copies = self.snapshots.progress().map_or(0, |it| it.copies_bytes);
+        let changes = self.log.memory() + self.aof.buffered_bytes();
+        (usage.dataset_bytes() as u64).saturating_sub(copies + changes)
+    }
+
+    /// Divides the memory that counts toward `maxmemory`. The keys have `key_bytes`, and the
+    /// fraction `expiring` of these bytes belongs to keys with an expiry.
+    pub(super) fn footprint(&self, key_bytes: u64, expiring: f64) -> Footprint {
+        let limits = self.memory.limits();
+        let used = counted_bytes(&self.keyspace, self.uncounted_bytes()) as u64;
+        let all = used + limits.maxmemory_bytes.saturating_sub(limits.evict_bytes as u64);
+        // The same keys cause the same gaps on another node.
+        let with_gaps = key_bytes as f64 * (1.0 + limits.gap_bytes as f64 / used.max(1) as f64);
+        let evictable = match eviction_policy(self.config.maxmemory_policy).scope() {
+            None => 0.0,
+            Some(EvictionScope::Volatile) => with_gaps * expiring,
+            Some(EvictionScope::AllKeys) => with_gaps,
+        };
+        Footprint {
+            lasting_bytes: (with_gaps - evictable) as u64,
+            evictable_bytes: evictable as u64,
+            other_bytes: all.saturating_sub(with_gaps as u64),
+        }
     }
 
     /// Continues an eviction that reached its time limit.

@@ -466,7 +466,7 @@ fn begin_own_lookups(core: &mut Core, client: &Client) {
     }
 }
 
-/// A slot migration that has filled the memory ends before the next request can evict a key.
+/// A slot migration that has filled the memory ends before the writes of clients are refused.
 #[inline(never)]
 fn end_own_lookups(core: &mut Core, client: &Client, entry: &Registered) {
     core.keyspace.set_touching(true);
@@ -474,7 +474,7 @@ fn end_own_lookups(core: &mut Core, client: &Client, entry: &Registered) {
     if core.config.import_mode || is_importer {
         core.update_expire_mode();
     }
-    if is_importer && entry.command.flags.contains(Flags::DENYOOM) && core.exceeds_maxmemory() {
+    if is_importer && entry.command.flags.contains(Flags::DENYOOM) && core.is_out_of_memory() {
         core.fail_import(client.id, "Ran out of memory (OOM) during slot import");
     }
 }

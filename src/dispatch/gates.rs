@@ -234,10 +234,6 @@ fn check_memory(
     entry: &Registered,
     args: Args<'_>,
 ) -> Result<(), Error> {
-    // An import fails instead of evicting keys (`execute::end_own_lookups`).
-    if client.is(ClientFlags::IMPORTER) {
-        return Ok(());
-    }
     // A client that has not logged in adds no data, and must not cause an eviction.
     if core.scripts.running.is_none() && client.is(ClientFlags::AUTHENTICATED) {
         unit.memory_is_short = core.evict(Some(client)) == Evicted::Failed;

@@ -41,17 +41,22 @@ pub enum EvictionPolicy {
 }
 
 impl EvictionPolicy {
-    fn among(self) -> Option<TableKind> {
+    /// `None` if no key may be evicted.
+    pub fn scope(self) -> Option<EvictionScope> {
         match self {
             EvictionPolicy::NoEviction => None,
-            EvictionPolicy::Lru(among)
-            | EvictionPolicy::Lfu(among)
-            | EvictionPolicy::Random(among) => Some(match among {
-                EvictionScope::AllKeys => TableKind::Keys,
-                EvictionScope::Volatile => TableKind::Expires,
-            }),
-            EvictionPolicy::VolatileTtl => Some(TableKind::Expires),
+            EvictionPolicy::Lru(scope)
+            | EvictionPolicy::Lfu(scope)
+            | EvictionPolicy::Random(scope) => Some(scope),
+            EvictionPolicy::VolatileTtl => Some(EvictionScope::Volatile),
         }
+    }
+
+    fn among(self) -> Option<TableKind> {
+        self.scope().map(|scope| match scope {
+            EvictionScope::AllKeys => TableKind::Keys,
+            EvictionScope::Volatile => TableKind::Expires,
+        })
     }
 }
 
@@ -166,9 +171,14 @@ impl Keyspace {
         Some(freed)
     }
 
+    /// Whether `policy` allows the eviction of any key.
+    pub fn can_evict(&self, policy: EvictionPolicy) -> bool {
+        policy.among().is_some_and(|of| self.dbs.iter().any(|db| db.counts(of).total() > 0))
+    }
+
     fn choose_victim(&mut self, config: &EvictionConfig) -> Option<(usize, Box<[u8]>)> {
         let of = config.policy.among()?;
-        if self.dbs.iter().all(|db| db.counts(of).total() == 0) {
+        if !self.can_evict(config.policy) {
             return None;
         }
         if !matches!(config.policy, EvictionPolicy::Random(_)) {

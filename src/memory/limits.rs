@@ -46,6 +46,8 @@ pub struct Limits {
     pub critical_bytes: usize,
     /// A script gets an error if it would raise `used_memory` above this size. 0 means no limit.
     pub script_bytes: usize,
+    /// The gaps between allocations that count toward `maxmemory`.
+    pub gap_bytes: u64,
     /// What the node must do besides eviction.
     pub pressure: Pressure,
 }
@@ -77,6 +79,7 @@ impl Limits {
             evict_bytes: used_at(maxmemory_bytes, ignored_gaps),
             critical_bytes,
             script_bytes: critical_bytes,
+            gap_bytes: gaps - ignored_gaps,
             pressure: match budget.used_bytes {
                 bytes if bytes > full => Pressure::Full,
                 bytes if bytes > maxmemory_bytes && ignored_gaps > 0 => Pressure::Gaps,

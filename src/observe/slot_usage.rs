@@ -1,5 +1,7 @@
 //! Measures the bytes and the load of each slot for a balance. A measurement runs only when it is
-//! asked for. It walks all keys in slices, and samples some commands of each cron run.
+//! asked for. It walks the keys in slices, and samples some commands of each cron run. Of many
+//! keys, it visits only the same fraction of each slot. The order of the hashes makes that a random
+//! sample.
 
 use std::collections::BTreeMap;
 
@@ -18,7 +20,10 @@ const SAMPLING_MS: u64 = 1000;
 const SAMPLES_PER_STEP: usize = 200;
 /// Longer names of keys are cut.
 const NAME_BYTES_MAX: usize = 100;
-const LAST_SLOT: Slot = Slot(SLOTS as u16 - 1);
+/// The walk visits about this many keys, which takes two or three seconds if somebody waits.
+const VISITS_MAX: u64 = 500_000;
+/// A slot with so few keys is visited completely.
+const SLOT_VISITS_MIN: u64 = 8;
 
 type Name = Box<[u8]>;
 
@@ -26,7 +31,26 @@ type Name = Box<[u8]>;
 struct Sum {
     keys: u64,
     bytes: u64,
+    biggest_bytes: u64,
     commands: u64,
+}
+
+impl Sum {
+    /// The size of a key that the walk has not visited. The other keys of a slot with one huge key
+    /// are not huge.
+    fn usual_bytes(&self) -> Option<u64> {
+        (self.keys >= SLOT_VISITS_MIN).then(|| (self.bytes - self.biggest_bytes) / (self.keys - 1))
+    }
+}
+
+/// Where the walk goes on.
+#[derive(Clone, Copy, Debug, Default)]
+struct Position {
+    db: usize,
+    slot: u16,
+    cursor: u64,
+    /// The visited keys of this database and slot.
+    visits: u64,
 }
 
 /// One measurement. All times are on the clock for timeouts.
@@ -36,8 +60,11 @@ pub struct SlotUsage {
     pub is_urgent: bool,
     /// The index is the slot.
     sums: Vec<Sum>,
-    /// The database, the slot and the cursor at which the walk goes on. `None` at its end.
-    position: Option<(usize, Slot, u64)>,
+    /// `None` at the end of the walk.
+    position: Option<Position>,
+    visits_max: u64,
+    /// The bytes of the visited keys with an expiry.
+    expiring_bytes: u64,
     biggest: Option<(Name, u64)>,
     /// The first key of each command in the sample of this step, if the command has one.
     samples: Vec<Option<(Slot, Name)>>,
@@ -59,7 +86,9 @@ impl SlotUsage {
             began_ms: now_ms,
             is_urgent: false,
             sums: vec![Sum::default(); SLOTS],
-            position: Some((0, Slot(0), 0)),
+            position: Some(Position::default()),
+            visits_max: VISITS_MAX,
+            expiring_bytes: 0,
             biggest: None,
             samples: Vec::new(),
             commands,
@@ -98,38 +127,73 @@ impl SlotUsage {
         }
     }
 
-    fn walk(
-        &mut self,
-        keyspace: &Keyspace,
-        (db, slot, cursor): (usize, Slot, u64),
-    ) -> Option<(usize, Slot, u64)> {
-        let next = keyspace.scan_slots(db, (slot, cursor), LAST_SLOT, KEYS_PER_CHECK, |record| {
+    /// Visits some keys of one slot.
+    fn walk(&mut self, keyspace: &Keyspace, mut at: Position) -> Option<Position> {
+        let (db, slot) = (at.db, Slot(at.slot));
+        let all = keyspace.total_keys().max(1);
+        let share = keyspace.count_in_slot(db, slot) as u64 * self.visits_max / all;
+        let wanted = share.max(SLOT_VISITS_MIN);
+        let count = KEYS_PER_CHECK.min(wanted.saturating_sub(at.visits) as usize);
+        let sum = &mut self.sums[usize::from(at.slot)];
+        let next = keyspace.scan_slots(db, (slot, at.cursor), slot, count, |record| {
             let bytes = record.total_bytes() as u64;
-            let sum = &mut self.sums[usize::from(Slot::of_key(record.key()).0)];
-            (sum.keys, sum.bytes) = (sum.keys + 1, sum.bytes + bytes);
+            (sum.keys, sum.bytes, at.visits) = (sum.keys + 1, sum.bytes + bytes, at.visits + 1);
+            sum.biggest_bytes = sum.biggest_bytes.max(bytes);
+            self.expiring_bytes += if record.has_expire() { bytes } else { 0 };
             if self.biggest.as_ref().is_none_or(|(_, most)| bytes > *most) {
                 self.biggest = Some((name(record.key()), bytes));
             }
         });
-        let next_db = || (db + 1..keyspace.databases()).find(|&db| keyspace.dbsize(db) > 0);
-        next.map(|(slot, cursor)| (db, slot, cursor)).or_else(|| Some((next_db()?, Slot(0), 0)))
+        if let Some((_, cursor)) = next
+            && at.visits < wanted
+        {
+            return Some(Position { cursor, ..at });
+        }
+        let is_used =
+            |&it: &u16| keyspace.count_in_slot(db, Slot(it)) > 0 && !keyspace.is_hidden(Slot(it));
+        let (db, slot) = match (at.slot + 1..SLOTS as u16).find(is_used) {
+            Some(slot) => (db, slot),
+            None => ((db + 1..keyspace.databases()).find(|&db| keyspace.dbsize(db) > 0)?, 0),
+        };
+        Some(Position { db, slot, ..Position::default() })
     }
 
-    /// The slots with keys or commands. A long walk sees the slots at different times. So the
-    /// bytes of a slot follow its present number of keys, which `keys_in` returns.
-    pub fn slots(&self, keys_in: impl Fn(Slot) -> u64) -> Vec<SlotUse> {
-        let total = |figure: fn(&Sum) -> u64| self.sums.iter().map(figure).sum::<u64>();
-        let mean_bytes = total(|sum| sum.bytes) / total(|sum| sum.keys).max(1);
-        let figures = all_slots().zip(&self.sums).map(|(slot, sum)| {
+    fn total(&self, figure: fn(&Sum) -> u64) -> u64 {
+        self.sums.iter().map(figure).sum()
+    }
+
+    /// The slots with keys or commands. `keys_in` returns the present number of keys in a slot.
+    /// `keyspace_bytes` is the memory of all keys, as far as the allocator shows it.
+    pub fn slots(&self, keys_in: impl Fn(Slot) -> u64, keyspace_bytes: u64) -> Vec<SlotUse> {
+        let mean_bytes = self.total(|sum| sum.bytes) / self.total(|sum| sum.keys).max(1);
+        let (mut parts, mut all_keys) = (Vec::new(), 0);
+        for (slot, sum) in all_slots().zip(&self.sums) {
             let keys = keys_in(slot);
-            // The new keys of a slot with one huge key are not huge.
-            let bytes = match keys.checked_sub(sum.keys) {
-                Some(new) => sum.bytes + new * mean_bytes,
-                None => sum.bytes / sum.keys * keys,
+            let (bytes, guess) = match keys.checked_sub(sum.keys) {
+                Some(others) => (sum.bytes, others * sum.usual_bytes().unwrap_or(mean_bytes)),
+                None => (sum.bytes / sum.keys * keys, 0),
             };
-            SlotUse { slot, bytes, load: self.per_second(sum.commands) }
-        });
-        figures.filter(|it| it.bytes > 0 || it.load > 0).collect()
+            all_keys += keys;
+            if keys > 0 || sum.commands > 0 {
+                parts.push((SlotUse { slot, bytes, load: self.per_second(sum.commands) }, guess));
+            }
+        }
+        // A sample misses rare big keys, so the allocator corrects the guesses. Its weight grows
+        // steadily with the keys, or a shard's size would jump where the sampling begins.
+        let weight = all_keys.saturating_sub(self.visits_max) as f64 / all_keys.max(1) as f64;
+        let rest = keyspace_bytes.saturating_sub(parts.iter().map(|(it, _)| it.bytes).sum());
+        let guessed: u64 = parts.iter().map(|(_, guess)| guess).sum();
+        let factor = 1.0 - weight + weight * rest as f64 / guessed.max(1) as f64;
+        let complete = |(it, guess): (SlotUse, u64)| SlotUse {
+            bytes: it.bytes + (guess as f64 * factor) as u64,
+            ..it
+        };
+        parts.into_iter().map(complete).collect()
+    }
+
+    /// The fraction of the bytes that belongs to keys with an expiry.
+    pub fn expiring_fraction(&self) -> f64 {
+        self.expiring_bytes as f64 / self.total(|sum| sum.bytes).max(1) as f64
     }
 
     fn per_second(&self, commands: u64) -> u64 {
@@ -146,5 +210,38 @@ impl SlotUsage {
         let (name, &commands) =
             self.commands_by_key.iter().max_by_key(|(_, commands)| **commands)?;
         Some((name, self.per_second(commands)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::Expiry;
+    use crate::value::NewValue;
+
+    #[test]
+    fn a_sample_takes_little_work_and_finds_the_sizes() {
+        let mut keyspace = Keyspace::new(1, true);
+        let slots = [("a", 15_000, 50), ("b", 5000, 900), ("c", 1, 500_000), ("d", 3, 10)];
+        for (tag, keys, bytes) in slots {
+            for name in (0..keys).map(|number| format!("{{{tag}}}{number}")) {
+                let key = keyspace.key(name.as_bytes());
+                keyspace.set(0, &key, NewValue::Bytes(&vec![b'v'; bytes]), Expiry::None);
+            }
+        }
+        let mut usage = SlotUsage { visits_max: 400, ..SlotUsage::begin(0, 0) };
+        while !usage.is_complete() {
+            usage.step(&keyspace, 0, SAMPLING_MS);
+        }
+        assert!(usage.total(|sum| sum.keys) < 500);
+        let exact =
+            |slot| keyspace.iter_slot(0, slot).map(|it| it.total_bytes() as u64).sum::<u64>();
+        let all: u64 = all_slots().map(exact).sum();
+        let estimate = |all| usage.slots(|slot| keyspace.count_in_slot(0, slot) as u64, all);
+        assert_eq!(estimate(all).len(), slots.len());
+        assert!(estimate(all).iter().all(|it| it.bytes.abs_diff(exact(it.slot)) <= it.bytes / 20));
+        // The allocator shows big keys that the sample has missed.
+        let corrected: u64 = estimate(2 * all).iter().map(|it| it.bytes).sum();
+        assert!(corrected.abs_diff(2 * all) < all / 20);
     }
 }

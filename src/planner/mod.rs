@@ -150,9 +150,24 @@ pub struct SlotUse {
     pub load: u64,
 }
 
+/// The memory of a node, as `maxmemory` counts it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Footprint {
+    /// The keys that `maxmemory-policy` never evicts.
+    #[serde(deserialize_with = "bounds::amount")]
+    pub lasting_bytes: u64,
+    /// The other keys.
+    #[serde(deserialize_with = "bounds::amount")]
+    pub evictable_bytes: u64,
+    /// Clients, the log, and whatever else stays when the keys move.
+    #[serde(deserialize_with = "bounds::amount")]
+    pub other_bytes: u64,
+}
+
 /// What a primary has measured besides the figures of its slots.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
+    pub footprint: Footprint,
     /// The name of a key with its bytes.
     pub biggest_key: Option<(String, u64)>,
     /// The name of a key with its commands per second.
@@ -235,6 +250,8 @@ pub struct Plan {
     pub obstacle: Option<String>,
     /// Problems that no step solves, each as a sentence.
     pub warnings: Vec<String>,
+    /// A sentence if `maxmemory` prevents a move. Only a plan with the [`Usage`] can tell.
+    pub lack_of_room: Option<String>,
     /// The number of slots whose keys are lost.
     pub lost_slots: usize,
     /// Whether the next view must have the [`Usage`] of the primaries.
@@ -276,6 +293,7 @@ pub fn plan(view: &View) -> Plan {
 pub fn plan_balance(view: &View) -> Plan {
     let mut plan = Plan::default();
     balance::plan_all_moves(&Layout::new(view), &mut plan);
+    plan.warnings.extend(plan.lack_of_room.take());
     plan
 }
 

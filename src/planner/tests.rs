@@ -145,7 +145,9 @@ fn nothing_moves_while_a_node_is_down_or_for_little_gain() {
 #[test]
 fn leaving_needs_room_and_another_node() {
     let mut view = cluster(2, 0, |_| 1000);
-    view.nodes.iter_mut().for_each(|node| node.capacity_bytes = 16 * MB);
+    view.nodes.iter_mut().for_each(|node| node.capacity_bytes = 20 * MB);
+    let footprint = Footprint { lasting_bytes: 8 * MB, evictable_bytes: 0, other_bytes: 3 * MB };
+    view.nodes.iter_mut().for_each(|node| node.usage.as_mut().unwrap().footprint = footprint);
     view.nodes[0].is_leaving = true;
     assert!(check_leaving(&view).unwrap_err().contains("no room"));
     assert!(plan(&view).steps.is_empty());
@@ -319,4 +321,30 @@ fn no_shard_lends_its_only_replica_for_a_better_placement() {
     settle(&mut view);
     let is_apart = |it: &Node| it.primary.is_none_or(|at| view.nodes[at].domain != it.domain);
     assert!(view.nodes.iter().all(is_apart) && plan(&view).warnings.is_empty());
+}
+
+/// Clients fill a cache of 100 MB, and it evicts what is too much.
+fn fill_cache(node: &mut Node, other_bytes: u64) {
+    let (evictable_bytes, slots) = (100 * MB - other_bytes, node.slots.len() as u64);
+    node.capacity_bytes = 100 * MB;
+    node.slots.iter_mut().for_each(|slot| slot.bytes = evictable_bytes / slots);
+    let footprint = Footprint { lasting_bytes: 0, evictable_bytes, other_bytes };
+    node.usage.as_mut().unwrap().footprint = footprint;
+}
+
+#[test]
+fn full_caches_share_the_slots_of_a_leaver_in_portions() {
+    let (mut view, others) = (cluster(3, 0, |_| 0), [5 * MB, 5 * MB, 12 * MB]);
+    (0..3).for_each(|at| fill_cache(&mut view.nodes[at], others[at]));
+    assert!(plan(&view).steps.is_empty(), "a balance cannot even out full caches");
+    view.nodes[0].is_leaving = true;
+    assert_eq!(check_leaving(&view), Ok(()));
+    while view.nodes[0].has_slots() {
+        let action = plan(&view).steps.remove(0).action;
+        let Action::Migrate { slots, .. } = &action else { panic!("{action:?}") };
+        assert!(view.nodes[0].bytes_of(slots) <= 10 * MB);
+        perform(&mut view.nodes, 0, action);
+        (1..3).for_each(|at| fill_cache(&mut view.nodes[at], others[at]));
+    }
+    assert!(view.nodes[1].slots.len().abs_diff(SLOTS / 2) < SLOTS / 20);
 }

@@ -201,8 +201,8 @@ fn a_source_that_gives_all_slots_away_reports_success_and_follows() {
 }
 
 #[test]
-fn a_full_target_refuses_and_evicts_nothing() {
-    let [target, source] = pair(&[("maxmemory-policy", "allkeys-random")]);
+fn a_full_target_evicts_only_as_its_policy_allows() {
+    let [target, source] = pair(&[("maxmemory-policy", "volatile-random")]);
     source.connect().run("SETRANGE {foo} 40000000 end");
     let limit = target.info("used_memory").parse::<u64>().unwrap() + 10_000_000;
     target
@@ -214,6 +214,18 @@ fn a_full_target_refuses_and_evicts_nothing() {
     assert!(status(&mut target.connect(), "message").contains("OOM"));
     target.connect().expect(&[("KEYS *", "[\"bar\"]")]);
     source.connect().expect(&[("STRLEN {foo}", "(integer) 40000003")]);
+
+    source.connect().run("DEL {foo}");
+    source.connect().run("SETRANGE {foo} 2000000 end");
+    target.connect().run("SETRANGE {bar}cached 9000000 end");
+    target.connect().run("EXPIRE {bar}cached 1000");
+    begin(&source, &target);
+    wait_for_state(&source, "success");
+    wait_for_state(&target, "success");
+    target.connect().expect(&[
+        ("STRLEN {foo}", "(integer) 2000003"),
+        ("EXISTS bar {bar}cached", "(integer) 1"),
+    ]);
 }
 
 #[test]

@@ -134,5 +134,5 @@ fn the_timeline_says_when_a_balance_fails_for_lack_of_memory() {
     }
     target.expect(&[("CONFIG SET maxmemory 1", "OK")]);
     source.expect(&[("CONFIG SET maxmemory 1", "OK"), ("CLUSTER BALANCE", "OK")]);
-    wait_until("the warning", || source.ask("CLUSTER AUTOPILOT TIMELINE").contains("OOM"));
+    wait_until("the warning", || source.ask("CLUSTER AUTOPILOT TIMELINE").contains("no room"));
 }

@@ -6,26 +6,19 @@
 //! - A slot does not return to the shard that it has just come from, unless its shard ends.
 //!
 //! `memory.rs` evens out the bytes with the slots that `stock.rs` picks. `load.rs` then spreads the
-//! slots that are hot.
+//! slots that are hot. `room.rs` fits the moves to `maxmemory`.
 
 mod load;
 mod memory;
+mod room;
 mod stock;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::layout::{Layout, Shard};
 use super::{Action, Index, Node, Plan, Shape};
 use crate::base::numbers::bytes_to_human;
 use crate::keyspace::{Slot, SlotSet};
-
-/// A shard receives at most this many migrations at once. It sends one.
-const IMPORTS_MAX: usize = 4;
-/// After a shard has ended, the others may be this full, in percent. Clients and replication need
-/// the rest.
-const FULL_PERCENT: u64 = 90;
-/// What a node needs without any keys.
-const OVERHEAD_BYTES: u64 = 4 << 20;
 
 /// How much a balance is wanted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,18 +69,10 @@ pub(super) fn plan_next_moves(layout: &Layout<'_>, plan: &mut Plan) {
     match obstacle.or_else(|| unmeasured(&parties)) {
         Some(obstacle) if urge == Urge::Requested => return plan.wait(obstacle),
         Some(_) => return,
-        None => add_moves(layout, &parties, urge, plan),
+        None => {}
     }
-    let mut uses: BTreeMap<Index, usize> = BTreeMap::new();
-    plan.steps.retain(|step| {
-        let Action::Migrate { target, .. } = step.action else { unreachable!("only moves") };
-        let is_free = !uses.contains_key(&step.node) && uses.get(&target) < Some(&IMPORTS_MAX);
-        if is_free {
-            uses.insert(step.node, IMPORTS_MAX);
-            *uses.entry(target).or_default() += 1;
-        }
-        is_free
-    });
+    let next = room::next_transfers(&parties, transfers(&parties, urge, plan), plan);
+    add_moves(&parties, next, plan);
 }
 
 pub(super) fn plan_all_moves(layout: &Layout<'_>, plan: &mut Plan) {
@@ -95,30 +80,13 @@ pub(super) fn plan_all_moves(layout: &Layout<'_>, plan: &mut Plan) {
     plan.obstacle = obstacle(layout, false);
     match unmeasured(&parties) {
         Some(obstacle) => plan.wait(obstacle),
-        None => add_moves(layout, &parties, Urge::Requested, plan),
+        None => add_moves(&parties, transfers(&parties, Urge::Requested, plan), plan),
     }
 }
 
 /// Returns a sentence if the keys do not fit into the shards that go on.
 pub(super) fn check_room(layout: &Layout<'_>) -> Result<(), String> {
-    let parties = parties(layout);
-    let lasting = || parties.iter().filter(|party| !party.is_dissolving);
-    if lasting().count() == parties.len() || lasting().any(|it| it.node.capacity_bytes == 0) {
-        return Ok(());
-    }
-    let room: u64 = lasting()
-        .map(|party| {
-            (party.node.capacity_bytes / 100 * FULL_PERCENT).saturating_sub(OVERHEAD_BYTES)
-        })
-        .sum();
-    match parties.iter().map(Party::bytes).sum() {
-        bytes if bytes > room => Err(format!(
-            "The other shards have no room: the keys need {}, and maxmemory leaves {}.",
-            bytes_to_human(bytes),
-            bytes_to_human(room)
-        )),
-        _ => Ok(()),
-    }
+    room::check(&parties(layout))
 }
 
 /// The shards with slots, and the new shards that are complete.
@@ -172,16 +140,19 @@ fn unmeasured(parties: &[Party<'_>]) -> Option<String> {
     Some(format!("{} measures its slots", party.node.name))
 }
 
-fn add_moves(layout: &Layout<'_>, parties: &[Party<'_>], urge: Urge, plan: &mut Plan) {
-    if let Err(warning) = check_room(layout) {
-        plan.warnings.push(warning);
-        return plan.wait("the other shards have no room".into());
-    }
-    let mut transfers = memory::transfers(parties, urge, &mut plan.warnings);
-    if transfers.is_empty() {
-        transfers = load::transfers(parties, &mut plan.warnings);
+/// All moves that the shards need.
+fn transfers(parties: &[Party<'_>], urge: Urge, plan: &mut Plan) -> Vec<Transfer> {
+    if let Err(sentence) = room::check(parties) {
+        room::note_lack(sentence, plan);
+        return Vec::new();
     }
     plan.urge = Some(urge);
+    let mut transfers = memory::transfers(parties, urge, &mut plan.warnings);
+    transfers.retain(|transfer| !room::is_futile(parties, transfer));
+    if transfers.is_empty() { load::transfers(parties, &mut plan.warnings) } else { transfers }
+}
+
+fn add_moves(parties: &[Party<'_>], transfers: Vec<Transfer>, plan: &mut Plan) {
     for Transfer { source, target, mut slots, why } in transfers {
         slots.sort_unstable();
         let (source, target) = (&parties[source], &parties[target]);
