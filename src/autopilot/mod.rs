@@ -20,6 +20,7 @@
 //! | `survey.rs` | `Surveys` | collects the reports of all nodes |
 //! | `report.rs`, `view.rs` | `Report`, `Picture` | what a node reports, and the sum of reports |
 //! | `balancing.rs` | `Balancing` | when slots are measured, and when a balance begins and ends |
+//! | `retries.rs` | `Retries` | warns of steps that fail, and spaces their tries |
 //! | `differences.rs` | `Setup` | warns of directives, users and libraries that differ |
 //! | `orders.rs` | `Orders` | checks an order, and performs it |
 //! | `message.rs`, `outbox.rs` | `Outbox` | the messages, and their sending over several turns |
@@ -37,6 +38,7 @@ mod message;
 mod orders;
 mod outbox;
 mod report;
+mod retries;
 mod seeds;
 mod status;
 mod survey;
@@ -56,6 +58,7 @@ use self::orders::Orders;
 use self::outbox::Outbox;
 pub use self::report::{Facts, Measured, Question};
 use self::report::{OpenSlots, Report};
+use self::retries::Retries;
 use self::status::Timeline;
 pub use self::status::{Activity, Event, Status};
 pub use self::survey::VIEW_PATIENCE_MS;
@@ -106,6 +109,7 @@ pub struct Autopilot {
     joining: Joining,
     surveys: Surveys,
     balancing: Balancing,
+    retries: Retries,
     orders: Orders,
     open_slots: OpenSlots,
     outbox: Outbox,
@@ -130,6 +134,7 @@ impl Autopilot {
             joining: Joining::new(acceptor, Rng::seeded(rng.next_u64())),
             surveys: Surveys::default(),
             balancing: Balancing::default(),
+            retries: Retries::default(),
             orders: Orders::default(),
             open_slots: OpenSlots::default(),
             outbox: Outbox::default(),
@@ -274,7 +279,8 @@ impl Autopilot {
         cluster: &mut Cluster,
         env: Env,
     ) {
-        let report = Box::new(Report::new(facts, self.settings, self.open_slots, cluster, env));
+        let mut report = Box::new(Report::new(facts, self.settings, self.open_slots, cluster, env));
+        report.refusal = self.orders.refusal.take();
         let (nonce, switches) = (question.nonce, self.switches);
         self.orders.on_reported(to, nonce, env.now_ms);
         Message::Report { nonce, switches, report }.send(&[to], cluster);
@@ -365,7 +371,10 @@ impl Autopilot {
         }
         match orders::perform(order, &mut self.outbox, cluster, env) {
             Ok(action) => self.actions.extend(action),
-            Err(error) => log::debug!("Refusing an order of the planner {from}: {error}"),
+            Err(error) => {
+                log::debug!("Refusing an order of the planner {from}: {error}");
+                self.orders.refusal = Some(error.to_string());
+            }
         }
     }
 
@@ -459,10 +468,12 @@ impl Autopilot {
             }
             None => {}
         }
+        let has_steps = !plan.steps.is_empty();
+        self.retries.follow(&mut plan, &picture, &reports, env.now_ms);
         plan.warnings.extend(picture.warnings(&reports));
         let is_moving = picture.view.nodes.iter().any(|node| node.is_busy);
         self.timeline.show_plan(&plan, is_moving, &mut self.outbox, cluster, env);
-        let has_work = !plan.steps.is_empty() || is_moving || self.timeline.has_news();
+        let has_work = has_steps || is_moving || self.timeline.has_news();
         self.give_orders(&picture, plan.steps, cluster, env);
         has_work || plan.needs_usage
     }

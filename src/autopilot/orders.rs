@@ -1,6 +1,6 @@
 //! A node performs a step of the planner. The state of the node may be newer than the view of the
-//! planner, so the node checks the step first. A refusal needs no answer, because the next report
-//! shows the planner what has happened.
+//! planner, so the node checks the step first. The next report shows the planner what has
+//! happened, and names the reason of a refusal.
 
 use std::collections::BTreeMap;
 
@@ -8,21 +8,26 @@ use super::message::Message;
 use super::outbox::Outbox;
 use super::{Action, leader};
 use crate::cluster::{
-    AdminError, Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, NodeIndex, SlotChange, State,
+    Cluster, Env, FailoverKind, Node, NodeFlags, NodeId, NodeIndex, SlotChange, State,
 };
 
 /// An order must arrive within this time after its report. The release of a member lasts as long.
-const VALID_MS: u64 = 3000;
+pub(super) const VALID_MS: u64 = 3000;
 /// How long the planner has to forget a node without an address, before each node does so itself.
 const NO_ADDRESS_MS: u64 = 60_000;
+const STILL_MEMBER: &str = "The shard has not committed a list of members without the node";
 
 pub(super) type Order = crate::planner::Action<NodeId>;
+/// Why an order has had no effect.
+type Refusal = Box<dyn std::error::Error>;
 
 /// Knows which orders this node may still obey.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     /// For each node that has got a report: the nonce and the time of the last report.
     reported: BTreeMap<NodeId, (u64, u64)>,
+    /// Waits for the next report.
+    pub(super) refusal: Option<String>,
 }
 
 impl Orders {
@@ -61,7 +66,7 @@ pub(super) fn perform(
     outbox: &mut Outbox,
     cluster: &mut Cluster,
     env: Env,
-) -> Result<Option<Action>, AdminError> {
+) -> Result<Option<Action>, Refusal> {
     let until_ms = env.now_ms + VALID_MS;
     let mut set_slot = |slot, change| cluster.set_slot(slot, change, until_ms, env);
     match order {
@@ -78,26 +83,25 @@ pub(super) fn perform(
         Order::Claim { slots } => cluster.claim_lost_slots(&slots, env),
         Order::Replicate { primary } => {
             let has_replicas = cluster.nodes().replicas_of(cluster.myself()).next().is_some();
-            if !has_replicas
-                && !cluster.peers.is_leaving_cluster()
-                && prepare_to_leave_shard(cluster)
-            {
-                cluster.replicate(primary.as_bytes(), env)?;
-                cluster.broadcast_pong(env.now_ms);
+            if has_replicas || cluster.peers.is_leaving_cluster() {
+                return Err("The node has replicas, or leaves".into());
             }
+            prepare_to_leave_shard(cluster)?;
+            cluster.replicate(primary.as_bytes(), env)?;
+            cluster.broadcast_pong(env.now_ms);
         }
         Order::Detach {} => {
-            if prepare_to_leave_shard(cluster) {
-                cluster.become_spare(env);
-            }
+            prepare_to_leave_shard(cluster)?;
+            cluster.become_spare(env);
         }
         Order::Failover { is_forced } => {
-            if may_take_over(is_forced, cluster) {
-                let kind = if is_forced { FailoverKind::Takeover } else { FailoverKind::Plain };
-                cluster.failover(kind, env)?;
+            if !may_take_over(is_forced, cluster) {
+                return Err("The node has no primary that it may replace".into());
             }
+            let kind = if is_forced { FailoverKind::Takeover } else { FailoverKind::Plain };
+            cluster.failover(kind, env)?;
         }
-        Order::ForgetReplica { replica } => forget_replica(replica, outbox, cluster, env),
+        Order::ForgetReplica { replica } => forget_replica(replica, outbox, cluster, env)?,
         // The planner performs this step itself.
         Order::Forget {} => {}
     }
@@ -159,8 +163,13 @@ fn may_take_over(is_forced: bool, cluster: &Cluster) -> bool {
 
 /// The shard protocol treats a forgotten member as a member that has lost its data. So this primary
 /// first commits a list of members without the replica, and forgets the replica on a later order.
-fn forget_replica(id: NodeId, outbox: &mut Outbox, cluster: &mut Cluster, env: Env) {
-    let Some(replica) = cluster.nodes().find(&id) else { return };
+fn forget_replica(
+    id: NodeId,
+    outbox: &mut Outbox,
+    cluster: &mut Cluster,
+    env: Env,
+) -> Result<(), Refusal> {
+    let replica = cluster.nodes().find(&id).ok_or("The primary does not know the node")?;
     let node = &cluster.nodes()[replica];
     let is_own = node.shard == cluster.me().shard || node.replica_of == Some(cluster.myself());
     // A replica that has failed before this primary heard of its role seems to be in a shard of its
@@ -169,28 +178,34 @@ fn forget_replica(id: NodeId, outbox: &mut Outbox, cluster: &mut Cluster, env: E
     let is_alone = node.replica_of.is_none() && in_its_shard == 1;
     let is_gone = node.is(NodeFlags::FAILING) && !cluster.routing.owns_slots(replica);
     if !(is_gone && (is_own || is_alone)) {
-        return;
+        return Err("For the primary, the node is no failed replica".into());
     }
     if cluster.role.shard().saved().lists.contains(id) {
         release(id, cluster, env);
-    } else if cluster.role.has_lease(env.now_ms)
-        && forget(id, short_ban_s(cluster), cluster, env.now_ms)
-    {
+        return Err(STILL_MEMBER.into());
+    }
+    if !cluster.role.has_lease(env.now_ms) {
+        return Err("The primary has no lease".into());
+    }
+    if forget(id, short_ban_s(cluster), cluster, env.now_ms) {
         outbox.post_heartbeats(cluster);
     }
+    Ok(())
 }
 
-/// Returns whether this node can leave its shard now without harm. A member of a shard with slots
+/// Checks whether this node can leave its shard now without harm. A member of a shard with slots
 /// would count as a member that has lost its data. Such a member asks its primary for a release,
 /// and leaves on a later order.
-fn prepare_to_leave_shard(cluster: &mut Cluster) -> bool {
+fn prepare_to_leave_shard(cluster: &mut Cluster) -> Result<(), Refusal> {
     let primary = cluster.nodes().primary_of(cluster.myself()).unwrap_or(cluster.myself());
     if cluster.me().is_primary() || cluster.moves().claimed_by(primary).is_none() {
-        return cluster.moves().is_shard_idle();
+        let is_idle = cluster.moves().is_shard_idle();
+        return if is_idle { Ok(()) } else { Err("Its shard still has or moves slots".into()) };
     }
     let is_member = cluster.role.shard().saved().lists.contains(cluster.me().id);
     if is_member {
         Message::Release {}.send(&[cluster.nodes()[primary].id], cluster);
+        return Err(STILL_MEMBER.into());
     }
-    !is_member
+    Ok(())
 }

@@ -69,6 +69,9 @@ pub(super) struct Report {
     pub(super) open_slots: Vec<OpenSlot>,
     /// Whether nobody works on `open_slots` any more.
     pub(super) is_abandoned: bool,
+    /// Why the node has refused an order since its last report.
+    #[serde(default, deserialize_with = "checks::optional_line")]
+    pub(super) refusal: Option<String>,
 }
 
 impl Report {
@@ -94,6 +97,7 @@ impl Report {
             auto_balance: settings.auto_balance,
             open_slots: cluster.moves().open_slots(env).take(OPEN_SLOTS_MAX).collect(),
             is_abandoned: open_slots == OpenSlots::Abandoned,
+            refusal: None,
             facts,
         }
     }

@@ -81,3 +81,25 @@ fn a_replica_that_restarts_with_a_forgotten_primary_gets_a_new_role() {
         assert!(scenario.shard_of(SLOT).contains(&replica));
     });
 }
+
+#[test]
+fn a_step_that_fails_is_a_lasting_warning_and_is_tried_less_often() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 2, 0, "");
+        scenario.order(0, "CONFIG SET masterauth wrong");
+        scenario.order(0, "CLUSTER LEAVE");
+        let warnings = || scenario.inside(1, |it| it.core.autopilot_status().warnings);
+        let warns = || warnings().iter().any(|it| it.contains("again") && it.contains("AUTH"));
+        scenario.run_until("the warning", PATIENCE, warns);
+        let tries = || scenario.inside(0, |it| it.core.migration.slots.jobs().count());
+        let before = tries();
+        for _ in 0..100 {
+            scenario.run_for(ms(250));
+            assert!(warns(), "{}", scenario.statuses());
+        }
+        assert!((1..=4).contains(&(tries() - before)), "{} tries", tries() - before);
+        scenario.order(0, "CONFIG SET masterauth \"\"");
+        scenario.wait_until_settled(1);
+        assert!(!warns());
+    });
+}
