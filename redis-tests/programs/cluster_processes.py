@@ -18,9 +18,9 @@ SHARDS = 3
 WAIT_S = 60
 
 
-def ask(port, *words, timeout_s=0.2):
+def ask(port, *words, timeout_s=0.2, host="127.0.0.1"):
     """Sends one command on a new connection."""
-    connection = Connection(port, timeout_s)
+    connection = Connection(port, timeout_s, host)
     try:
         return connection.ask(*words)
     finally:

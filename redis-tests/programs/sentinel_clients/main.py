@@ -25,38 +25,18 @@ import time
 sys.path.insert(0, str(pathlib.Path(__file__).parent.parent))
 from client import Connection
 from cluster_processes import wait
+from namespaces import MORTAL, Host, address, enter_namespace, ip
 
 GROUP = "jobs"
-HOSTS = [f"10.0.{node}.2" for node in range(3)]
+HOSTS = [address(node) for node in range(3)]
 PORT, SENTINEL_PORT = 6379, 26379
 DIRECTIVES = (
     f"--failover-group {GROUP} --cluster-seeds {','.join(HOSTS)} --cluster-bootstrap-nodes 3 "
     f"--sentinel-port {SENTINEL_PORT} --cluster-node-timeout 1000 --min-replicas-to-ack 1 "
     "--appendonly yes --repl-diskless-sync-delay 0 --protected-mode no"
 ).split()
-INSIDE = "SENTINEL_CLIENTS_INSIDE"
-SKIPPED = 77
-# A process with this prefix ends with this program, even after SIGKILL.
-MORTAL = ["setpriv", "--pdeathsig", "KILL"]
-PROBE = "setpriv --version && nsenter --version && ip link add type veth && ip rule add blackhole"
 # A writer counts as working after this many acknowledgements.
 WRITES = 20
-
-
-def enter_namespace():
-    """Starts this program again in a new network namespace, unless it runs there already."""
-    if INSIDE in os.environ:
-        return
-    os.environ.update({INSIDE: "1", "PATH": os.environ["PATH"] + ":/usr/sbin:/sbin"})
-    for unshare in (["unshare", "--net"], ["unshare", "--map-root-user", "--net"]):
-        if subprocess.run([*unshare, "sh", "-c", PROBE], capture_output=True).returncode == 0:
-            os.execvp("unshare", [*unshare, sys.executable, *sys.argv])
-    print("the test needs network namespaces and iproute2")
-    sys.exit(SKIPPED)
-
-
-def ip(*lines, prefix=()):
-    subprocess.run([*prefix, "ip", "-batch", "-"], input="\n".join(lines), text=True, check=True)
 
 
 def ask(host, port, *words):
@@ -67,20 +47,12 @@ def ask(host, port, *words):
         connection.close()
 
 
-class Node:
+class Node(Host):
     def __init__(self, number, server, directory):
-        self.host, self.server = HOSTS[number], server
+        super().__init__(number)
+        self.server = server
         self.directory = directory / self.host
         self.directory.mkdir()
-        # This process keeps the namespace while the node does not run.
-        self.holder = subprocess.Popen([*MORTAL, "unshare", "--net", "sleep", "infinity"])
-        namespace = f"/proc/{self.holder.pid}/ns/net"
-        wait(lambda: os.readlink(namespace) != os.readlink("/proc/self/ns/net"), "a namespace")
-        self.enter, router = [*MORTAL, "nsenter", f"--net={namespace}"], f"10.0.{number}.1"
-        ip(f"link add node{number} type veth peer name eth0 netns {self.holder.pid}",
-           f"address add {router}/24 dev node{number}", f"link set node{number} up")
-        ip("link set lo up", f"address add {self.host}/24 dev eth0", "link set eth0 up",
-           f"route add default via {router}", prefix=self.enter)
         self.start()
 
     def start(self):
@@ -116,7 +88,6 @@ class Writer:
 
 class Run:
     def __init__(self, server, writers, directory):
-        pathlib.Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
         self.nodes = [Node(number, server, directory) for number in range(len(HOSTS))]
         self.wait_until_whole()
         self.writers = [Writer(argument, directory) for argument in writers]
@@ -153,8 +124,7 @@ class Run:
         """Cuts the primary off from the other nodes, and some of its ports from the clients."""
         primary, began = self.wait_until_whole(), time.monotonic()
         others = [node for node in self.nodes if node is not primary]
-        pairs = [(primary.host, node.host) for node in others]
-        rules = [f"from {a} to {b} blackhole" for pair in pairs for a, b in (pair, pair[::-1])]
+        rules = primary.cut_rules(others)
         ip(*(f"rule add {rule}" for rule in rules))
         # The node drops its own replies, so that the clients get no error.
         silent = [f"ipproto tcp sport {port} blackhole" for port in ports_for_clients]
