@@ -132,7 +132,9 @@ impl Core {
         let usage = self.stats.slot_usage.as_ref().filter(|usage| usage.is_complete())?;
         let slots =
             usage.slots(|slot| self.keyspace.keys_in_slot(slot) as u64, self.keyspace_bytes());
-        let key_bytes = slots.iter().map(|it| it.bytes).sum();
+        // The new owner counts the keys of a slot that has just moved.
+        let own = slots.iter().filter(|it| !self.keyspace.is_hidden(it.slot));
+        let key_bytes = own.map(|it| it.bytes).sum();
         let key = |(name, figure): (&[u8], u64)| {
             (String::from_utf8_lossy(&repr(redact::for_log(name))).into(), figure)
         };
