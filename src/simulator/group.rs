@@ -141,3 +141,15 @@ fn a_node_that_was_away_does_not_name_the_replaced_primary() {
         });
     });
 }
+
+#[test]
+fn two_restarted_replicas_go_on_without_their_primary() {
+    for_each_seed(0..2, |seed| {
+        let group = start(seed);
+        (0..3).for_each(|node| simulated::crash(node, Crash::Kill));
+        group.run_until("the end", ms(PATIENCE_MS), || (0..3).all(|node| group.has_ended(node)));
+        (1..3).for_each(|node| group.start_and_load(node));
+        let serves = |node| group.call(node, "INCR key").to_string() == "2";
+        group.run_until("a write", ms(3 * TIMEOUT_MS), || (1..3).any(serves));
+    });
+}

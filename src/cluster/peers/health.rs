@@ -20,6 +20,10 @@ const RANDOM_PING_TICKS: u64 = 10;
 /// Number of random nodes to choose from. The node with the oldest pong gets the ping.
 const RANDOM_PING_DRAWS: usize = 5;
 
+/// The node timeout counts from a ping. So nodes that replace each other without the help of other
+/// shards ping each other at least this often (Redis: SENTINEL_PING_PERIOD).
+const NEAR_PING_MS: u64 = 1000;
+
 /// A due ping is delayed by at most `1 / PING_SPREAD` of the ping interval.
 const PING_SPREAD: u64 = 10;
 
@@ -96,8 +100,11 @@ impl Peers {
     /// about the same information, so in Redis they all ping a silent node at the same moment. Here
     /// each node waits for a random time. When the first ping is answered, gossip makes the other
     /// pings unnecessary.
-    fn is_due(&mut self, silent_ms: u64, settings: &Settings) -> bool {
+    fn is_due(&mut self, node: NodeIndex, silent_ms: u64, cx: &Context) -> bool {
+        let settings = cx.settings;
+        let is_near = settings.is_group() || cx.electorate(&self.nodes).members_watch(node);
         let interval_ms = match settings.ping_interval_ms {
+            0 if is_near => NEAR_PING_MS.min(settings.node_timeout_ms / 2),
             0 => settings.node_timeout_ms / 2,
             interval_ms => interval_ms,
         };
@@ -133,7 +140,7 @@ impl Peers {
             }
         }
         let silent_ms = now_ms.saturating_sub(self.nodes[index].pong_received_ms);
-        let due = !pings && self.is_due(silent_ms, cx.settings);
+        let due = !pings && self.is_due(index, silent_ms, cx);
         let node = &self.nodes[index];
         if due && let Some(link) = node.link {
             self.send_heartbeat(link, Heartbeat::Ping, now_ms);

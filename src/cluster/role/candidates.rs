@@ -53,6 +53,12 @@ impl Candidates<'_> {
         replicas.filter(|&node| competes(&self.nodes[node])).collect()
     }
 
+    /// Whether this replica and its rivals all have a whole copy. A node that loads has offset 0.
+    pub(super) fn have_offsets(&self, primary: NodeIndex) -> bool {
+        let mut replicas = self.rivals(primary).into_iter().chain([self.nodes.myself()]);
+        replicas.all(|replica| self.nodes[replica].replication_offset > 0)
+    }
+
     /// The number of rivals that have more data than this replica.
     pub(crate) fn rank(&self, primary: NodeIndex, copied: Copied) -> usize {
         let offsets = self.rivals(primary).into_iter().map(|at| self.nodes[at].replication_offset);

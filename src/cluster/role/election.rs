@@ -112,8 +112,10 @@ impl Role {
             return None;
         };
         // Data from a file has no known age. A rescue accepts such data: the primary has even less.
-        let is_loaded =
-            rescue && env.copied.age_ms.is_none() && Self::has_data_of(primary, env, cx.routing);
+        // So does a group, like Sentinel, as soon as its replicas can compare their offsets.
+        let is_loaded = env.copied.age_ms.is_none()
+            && (rescue && Self::has_data_of(primary, env, cx.routing)
+                || cx.settings.is_group() && cx.candidates().have_offsets(primary));
         let is_within = |limit_ms| env.copied.age_ms.is_some_and(|age_ms| age_ms <= limit_ms);
         if !(manual || is_loaded || cx.settings.replica_age_ms_max.is_none_or(is_within)) {
             Self::warn_of_old_data(env.now_ms, cx.out);
