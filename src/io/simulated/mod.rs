@@ -70,6 +70,8 @@ pub struct Host {
     pub disk: Volume,
     /// The wall clock is ahead of the true time by this amount.
     pub clock_offset_us: i64,
+    /// Both clocks are ahead by this time, as after a suspension that no other host has noticed.
+    pub skipped_ms: u64,
     /// Both clocks run faster by this many parts in a million. Change it only while no process
     /// runs.
     pub drift_ppm: i64,
@@ -213,6 +215,7 @@ pub fn add_host(id: HostId) {
         namespace: 0,
         disk: Volume::default(),
         clock_offset_us: 0,
+        skipped_ms: 0,
         drift_ppm: 0,
         loop_lag: Duration::from_micros(50),
         worker_lag: Duration::from_millis(1),
@@ -591,6 +594,7 @@ impl State {
         let Some((_, host)) = self.stack.last() else { return (self.now_ns, 0) };
         let host = &self.hosts[host];
         let drift_ns = i128::from(self.now_ns) * i128::from(host.drift_ppm) / 1_000_000;
-        (self.now_ns.saturating_add_signed(drift_ns as i64), host.clock_offset_us)
+        let now_ns = self.now_ns + host.skipped_ms * 1_000_000;
+        (now_ns.saturating_add_signed(drift_ns as i64), host.clock_offset_us)
     }
 }

@@ -245,7 +245,8 @@ fn the_nofailover_flag_is_set_and_removed() {
 #[test]
 fn a_replica_takes_over_after_the_greatest_epoch_that_a_peer_may_name() {
     let mut sim = Fixture::with_replicas(3, &[1]);
-    let greatest = Epoch(i64::MAX as u64 + sim.core(0).now.unix_ms());
+    let now_ms = sim.now_ms(0);
+    let greatest = Epoch(i64::MAX as u64 + sim.node(0).unix_ms(now_ms));
     for epoch in [greatest, greatest.next(), Epoch(u64::MAX)] {
         claim(&mut sim, 0, 1, |header| {
             (header.current_epoch, header.config_epoch) = (epoch, epoch)

@@ -104,12 +104,12 @@ impl Fixture {
         self.simulation.run_until(what, ms(within_ms), || is_met(self));
     }
 
-    /// Sets the wall clock of a node forward.
+    /// Sets the clocks of a node forward.
     fn skip(&mut self, at: HostId, time_ms: u64) {
-        simulated::host(at, |host| host.clock_offset_us += time_ms as i64 * 1000);
+        simulated::host(at, |host| host.skipped_ms += time_ms);
     }
 
-    /// The wall clock of a node.
+    /// The time on a node's clock for timers.
     fn now_ms(&self, at: HostId) -> u64 {
         simulated::inside(self.simulation.process(at).0, clock::now_ms)
     }
