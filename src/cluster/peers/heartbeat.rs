@@ -307,6 +307,8 @@ impl Peers {
             node.address = address;
             node.flags.remove(NodeFlags::NOADDR);
         });
+        // No attempt at this address has failed. The host name may still lead to the old one.
+        self.nodes[index].dialed_ms = 0;
         self.kill_links(index, Ends::To);
     }
 

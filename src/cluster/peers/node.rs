@@ -183,7 +183,7 @@ pub struct Node {
     pub failure_reports: Vec<FailureReport>,
     /// The outgoing link, which this node opened.
     pub link: Option<LinkId>,
-    /// When this node last tried to open the outgoing link.
+    /// When this node last tried to open the outgoing link. 0 after a change of the address.
     pub dialed_ms: u64,
     /// When this node last tried to open the outgoing link by host name.
     pub named_ms: u64,

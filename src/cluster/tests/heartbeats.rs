@@ -170,8 +170,12 @@ fn a_silent_node_is_also_tried_at_its_host_name() {
     receive(&mut node, &other.header(), &ping, after(2350));
     assert_eq!(node.peers.nodes[index].link, None);
     assert_eq!(dial(&mut node, 2400), IP);
+    // The node returns at another address, which the DNS may not know yet.
+    node.peers.nodes[index].address.ip = "10.9.9.9".into();
+    receive(&mut node, &other.header(), &ping, after(3350));
+    assert_eq!(dial(&mut node, 3350), IP);
     node.peers.nodes[index].address.ip = "".into();
-    assert_eq!([3000, 3400, 3500].map(|at_ms| dial(&mut node, at_ms)), ["", "one", ""]);
+    assert_eq!([3400, 3500, 4400].map(|at_ms| dial(&mut node, at_ms)), ["one", "", "one"]);
 }
 
 #[test]
