@@ -26,6 +26,7 @@
 //! | `message.rs`, `outbox.rs` | `Outbox` | the messages, and their sending over several turns |
 //! | `checks.rs` | | reads the texts of peers, and limits what they can cause |
 //! | `switches.rs` | `Switches` | an operator's requests to the whole cluster |
+//! | `vacancy.rs` | | whether a shard needs this spare, for `/readyz` |
 //! | `status.rs` | `Timeline` | what people see |
 
 mod balancing;
@@ -45,6 +46,7 @@ mod survey;
 mod switches;
 #[cfg(test)]
 mod tests;
+mod vacancy;
 mod view;
 
 use std::net::IpAddr;

@@ -1,11 +1,14 @@
-//! `/readyz`: whether the node can serve its clients, with a reason for each "no". `/primary`:
-//! whether a load balancer should send writes to the node.
+//! `/readyz`: whether the node can serve its clients and does its part for its shard, with a reason
+//! for each "no". When all nodes are ready, any one may stop. A node stays ready while another one
+//! is away, because that node's own probe fails, and clients need the remaining nodes.
+//!
+//! `/primary`: whether a load balancer should send writes to the node.
 
 use std::fmt::Write as _;
 
 use super::response::Response;
 use crate::autopilot::Activity;
-use crate::cluster::{Cluster, Standing, State};
+use crate::cluster::{Cluster, Node, Standing, State};
 use crate::core::Core;
 use crate::io::clock;
 
@@ -16,6 +19,7 @@ pub fn readiness(core: &Core) -> Response {
         core.replication.health().map(|result| ("replication", result)),
         cluster(core).map(|result| ("cluster", result)),
         shard(core).map(|result| ("shard", result)),
+        missing_part(core).map(|words| ("copies", Err(words.into()))),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
         disk_trouble(core).map(|words| ("disk", Err(words.into()))),
         core.lifecycle
@@ -89,6 +93,30 @@ fn shard(core: &Core) -> Option<Result<String, String>> {
             cluster.members().lacks_members().then(|| Err("the shard has no members yet".into()))
         }
     }
+}
+
+/// Why a shard could not yet rely on this node if another node stopped.
+fn missing_part(core: &Core) -> Option<&'static str> {
+    let cluster = core.cluster.as_deref().filter(|it| it.routing.state() == State::Ok)?;
+    let Some(primary) = cluster.nodes().my_primary() else {
+        let is_needed = core.autopilot.as_ref()?.is_needed_as_replica(cluster, clock::now_ms());
+        return is_needed.then_some("a shard lacks a node, and this spare has no copy yet");
+    };
+    if !cluster.peers.is_reachable(primary) || primary.inbound.is_none() {
+        return Some("the primary cannot hand over, because a link on the cluster bus is missing");
+    }
+    counts_unmet_node(cluster).then_some("elections still count a node that this one has never met")
+}
+
+/// A node that has lost its volume counts twice until its former self is removed. The node knows
+/// its former self at most from gossip, which names no shard.
+fn counts_unmet_node(cluster: &Cluster) -> bool {
+    let is_met = |node: &Node| node.is_heard() || node.shard == cluster.me().shard;
+    if cluster.settings.is_group() && !cluster.role.has_members() {
+        return !cluster.nodes().values().all(|node| node.in_handshake() || is_met(node));
+    }
+    let mut members = cluster.role.shard().members().electing().flat_map(|it| &it.members);
+    !members.all(|id| cluster.nodes().with_id(id).is_some_and(is_met))
 }
 
 /// Whether this replica could take over, so that a rolling update may stop the next node.

@@ -7,7 +7,7 @@
 //! `page.html`.
 
 mod access;
-mod health;
+pub(crate) mod health;
 mod json;
 pub mod metrics;
 mod request;

@@ -3,6 +3,7 @@
 use super::{SLOT, directives};
 use crate::autopilot::Activity;
 use crate::cluster::Cluster;
+use crate::http::health::readiness;
 use crate::io::simulated::{self, Crash, HostId, net};
 use crate::keyspace::Slot;
 use crate::simulator::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
@@ -134,6 +135,34 @@ fn a_node_with_an_empty_volume_replaces_its_former_self() {
         assert!(scenario.cluster(0, |cluster| cluster.peers.nodes.find(&former).is_none()));
         assert!(scenario.shard_of(SLOT).contains(&node));
         assert_eq!(scenario.count_keys("key"), 100);
+    });
+}
+
+/// Each node of a shard returns empty, at an address that the DNS does not know yet. The next node
+/// stops as soon as all are ready.
+#[test]
+fn a_rolling_update_with_empty_volumes_loses_no_key() {
+    for_each_seed(0..2, |seed| {
+        let (shards, replicas, more) = [(3, 1, ""), (1, 2, QUORUM)][seed as usize % 2];
+        let more = format!("{more}\nrepl-diskless-sync-delay 0");
+        let scenario = Scenario::founded(seed, shards, replicas, &more);
+        scenario.fill("key", 30);
+        let is_ready = |node| scenario.inside(node, |it| readiness(&it.core).status() == 200);
+        for node in scenario.shard_of(SLOT) {
+            scenario.terminate(node);
+            scenario.run_until("the end of the node", PATIENCE, || scenario.has_ended(node));
+            assert!(!scenario.has_logged("without handing"), "{}", scenario.views());
+            scenario.run_until("a write", TIMEOUT, || scenario.write("b"));
+            scenario.lose_volume(node);
+            net::set_ip(node, [10, 9, 9, node as u8].into());
+            scenario.start(node);
+            scenario.run_until("ready nodes", PATIENCE, || (0..scenario.count()).all(is_ready));
+            assert!(!scenario.is_primary(node), "a spare is ready");
+            net::update_dns(node);
+        }
+        assert_eq!(scenario.count_keys("key"), 30);
+        scenario.grow(1);
+        scenario.run_until("a ready spare", PATIENCE, || (0..scenario.count()).all(is_ready));
     });
 }
 
