@@ -24,7 +24,7 @@ x-node: &node
   stop_grace_period: 60s
   healthcheck:
     # The check succeeds while this node reaches the majority of its group.
-    test: [CMD, redis-cli, -e, -p, "26379", sentinel, ckquorum, mymaster]
+    test: [CMD, redis-cli, -e, -p, "26379", sentinel, get-master-addr-by-name, mymaster]
     interval: 5s
     timeout: 3s
     start_period: 30s

@@ -78,7 +78,14 @@ pub fn hello(ctx: &mut Context<'_>) -> Result<(), Error> {
     if let Some(protocol) = protocol {
         ctx.client.reply.protocol = protocol;
     }
-    reply_hello(ctx);
+    let is_informed = || ctx.core.group_view().is_some_and(|view| view.is_informed);
+    if ctx.client.is(ClientFlags::SENTINEL) && !is_informed() {
+        // Lettuce asks the next Sentinel only if its handshake fails. Other libraries would give up
+        // after an error reply.
+        ctx.client.flags |= ClientFlags::CLOSE_ASAP;
+    } else {
+        reply_hello(ctx);
+    }
     Ok(())
 }
 

@@ -42,10 +42,26 @@ pub(super) fn is_on_port(command: &Command) -> bool {
         || command.subcommands.iter().any(is_on_port)
 }
 
+/// After this error, libraries ask the next Sentinel. Some give up after any other error or a null.
+const UNINFORMED: &str =
+    "IDONTKNOW This node is not in touch with its group. Ask another Sentinel.";
+
+fn is_group(core: &Core, name: &[u8]) -> bool {
+    core.config.failover_group.as_deref() == Some(name)
+}
+
 /// The group with this name.
 fn view<'a>(core: &'a Core, name: &[u8]) -> Result<View<'a>, Error> {
-    let view = core.group_view().filter(|view| view.name.as_bytes() == name);
-    view.ok_or_else(|| Error::err("No such master with that name"))
+    if !is_group(core, name) {
+        return Err(Error::err("No such master with that name"));
+    }
+    core.group_view().ok_or_else(|| Error::Custom(UNINFORMED.into()))
+}
+
+/// Like [`view`], for the replies from which a client chooses a server.
+fn informed_view<'a>(core: &'a Core, name: &[u8]) -> Result<View<'a>, Error> {
+    let view = view(core, name)?;
+    if view.is_informed { Ok(view) } else { Err(Error::Custom(UNINFORMED.into())) }
 }
 
 fn reply_pairs(reply: &mut Reply, pairs: &[(&str, String)]) {
@@ -66,19 +82,18 @@ fn list(ctx: &mut Context<'_>, name: &[u8], kind: Kind) -> Result<(), Error> {
     Ok(())
 }
 
-/// SENTINEL GET-MASTER-ADDR-BY-NAME name. After a null reply, clients ask the next Sentinel.
+/// SENTINEL GET-MASTER-ADDR-BY-NAME name
 fn address_of_primary(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let view = view(ctx.core, ctx.args.at(2)).ok();
-    let address = view.and_then(|view| view.current_address(asker(ctx.client)));
-    let (address, reply) = (address.map(|it| (it.0.to_owned(), it.1)), &mut ctx.client.reply);
-    match address {
-        None => reply.null_array(),
-        Some((host, port)) => {
-            reply.array(2);
-            reply.bulk(host.as_bytes());
-            reply.bulk_int(port.into());
-        }
+    if !is_group(ctx.core, ctx.args.at(2)) {
+        ctx.client.reply.null_array();
+        return Ok(());
     }
+    let view = informed_view(ctx.core, ctx.args.at(2))?;
+    let (host, port) = view.address(Kind::Primary, view.primary(), asker(ctx.client));
+    let (host, reply) = (host.to_owned(), &mut ctx.client.reply);
+    reply.array(2);
+    reply.bulk(host.as_bytes());
+    reply.bulk_int(port.into());
     Ok(())
 }
 
@@ -98,6 +113,7 @@ fn primaries(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn replicas(ctx: &mut Context<'_>) -> Result<(), Error> {
+    informed_view(ctx.core, ctx.args.at(2))?;
     list(ctx, ctx.args.at(2), Kind::Replica)
 }
 
@@ -108,8 +124,7 @@ fn sentinels(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn check_quorum(ctx: &mut Context<'_>) -> Result<(), Error> {
     let view = view(ctx.core, ctx.args.at(2))?;
     let usable = format!("{} usable Sentinels.", view.usable_sentinels());
-    if !view.can_fail_over() {
-        let reason = "A failover needs the majority of at least three nodes";
+    if let Some(reason) = view.obstacle_to_failover() {
         return Err(Error::Custom(format!("NOQUORUM {usable} {reason}").into()));
     }
     let words = format!("OK {usable} Quorum and failover authorization can be reached");
@@ -185,7 +200,7 @@ const HELP: &[&str] = &[
     "FAILOVER <name>",
     "    Make a replica the primary, without losing a write.",
     "GET-MASTER-ADDR-BY-NAME <name>",
-    "    Return the host and the port of the primary, or null if this node is not sure of it.",
+    "    Return the host and the port of the primary.",
     "MASTER <name>",
     "    Describe the primary.",
     "MASTERS",

@@ -1,18 +1,24 @@
 //! Connects a failover group with its clients: closes them when this node stops being the primary,
 //! and sends the events of `sentinel-port`.
+//!
+//! Some libraries ask a Sentinel only when their connection closes, and do not check the role. They
+//! return to a former primary until the Sentinels name its successor. So a replica closes such
+//! clients once more when the group agrees, as Sentinel does after `+switch-master`.
 
 use super::{Core, Task};
 use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::cluster::{Cluster, Viewer};
 use crate::io::clock;
-use crate::sentinel::{Asker, Events, View};
+use crate::sentinel::{Asker, Contact, Events, View};
 
 /// What the clients of the data ports can expect from this node, in rising order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Office {
     #[default]
     Replica,
+    /// A replica that a client may take for the primary, because the group does not agree on one.
+    InDoubt,
     /// A primary that refuses commands: it may have been replaced, or it has not joined yet.
     Suspended,
     Serving,
@@ -22,6 +28,9 @@ enum Office {
 #[derive(Debug, Default)]
 pub struct Group {
     office: Office,
+    /// The last time in [`Office::Replica`]. Older clients have come for a replica.
+    agreed_ms: u64,
+    contact: Contact,
     events: Events,
 }
 
@@ -43,11 +52,13 @@ impl Core {
     }
 
     pub fn group_view(&self) -> Option<View<'_>> {
-        View::new(self.group()?, clock::now_ms())
+        let contact =
+            if self.scripts.busy().is_some() { Contact::Busy } else { self.group.contact };
+        View::new(self.group()?, contact, clock::now_ms())
     }
 
     /// Call this after the cluster's actions, and before [`Task`]s run. Returns whether this node
-    /// has just dismissed its clients.
+    /// has just dismissed the clients of its time as the primary.
     #[inline]
     pub fn follow_group(&mut self) -> bool {
         self.config.failover_group.is_some() && {
@@ -60,21 +71,26 @@ impl Core {
         let office = match self.group() {
             Some(cluster) if cluster.group().is_in_office() => Office::Serving,
             Some(cluster) if cluster.me().is_primary() => Office::Suspended,
-            _ => Office::Replica,
+            _ if self.group_view().is_some_and(|view| view.is_agreed()) => Office::Replica,
+            _ => Office::InDoubt,
         };
-        let has_lost_office = office < std::mem::replace(&mut self.group.office, office);
-        if has_lost_office {
-            self.dismiss_clients();
+        let before = std::mem::replace(&mut self.group.office, office);
+        if office < before {
+            self.dismiss_clients(if before == Office::InDoubt { self.group.agreed_ms } else { 0 });
         }
-        has_lost_office
+        if office == Office::Replica {
+            self.group.agreed_ms = self.now.ms();
+        }
+        office < before && before >= Office::Suspended
     }
 
-    /// Closes the clients that have come for the primary, so that they ask a Sentinel again.
+    /// Closes the clients that have connected after `since_ms`, so that they ask a Sentinel again.
     #[cold]
-    fn dismiss_clients(&mut self) {
+    fn dismiss_clients(&mut self, since_ms: u64) {
         use ClientFlags as Flags;
         let stays = |client: &Client| {
             client.is(Flags::SENTINEL | Flags::REPLICA | Flags::PRIMARY | Flags::MONITOR)
+                || client.created_ms <= since_ms
                 || matches!(client.blocked, Some(Blocked::Shutdown))
                 || client.awaits_view()
         };
@@ -102,9 +118,11 @@ impl Core {
             return;
         }
         let cluster = self.cluster.as_deref();
-        let Some(view) = cluster.and_then(|it| View::new(it, clock::now_ms())) else {
+        let Some(view) = cluster.and_then(|it| View::new(it, self.group.contact, clock::now_ms()))
+        else {
             return;
         };
+        self.group.contact = if view.is_informed { Contact::Kept } else { Contact::Lost };
         for event in self.group.events.poll(&view) {
             let env = super::clients::clients_env!(self);
             let message = |client: &Client| event.message(&view, asker(client));

@@ -5,6 +5,7 @@ use super::command::Flags;
 use super::gates::{READ_ONLY_REPLICA, flags_of};
 use super::registry::Registered;
 use crate::clients::Client;
+use crate::clients::client::ClientFlags;
 use crate::cluster::Cluster;
 use crate::core::{Actor, Core};
 use crate::durability::{NOT_SERVING_READS, NOT_SERVING_WRITES};
@@ -12,11 +13,13 @@ use crate::resp::{Args, Error};
 
 /// Refuses writes unless this node is the primary and reaches the majority. A primary without the
 /// majority also refuses reads. The gate for replication checks the lease afterwards.
+///
+/// A refused client is closed after the reply, because some libraries ask a Sentinel only then.
 #[inline(never)]
 pub(super) fn check(
     core: &Core,
     cluster: &Cluster,
-    client: &Client,
+    client: &mut Client,
     actor: Actor,
     entry: &Registered,
     args: Args<'_>,
@@ -24,7 +27,28 @@ pub(super) fn check(
     if cluster.group().is_in_office() || client.is_obeyed() {
         return Ok(());
     }
-    let flags = flags_of(core, client, entry, args);
+    let checked = check_role(core, cluster, client, actor, flags_of(core, client, entry, args));
+    // A transaction ends first. Otherwise a library could send its rest again, without MULTI.
+    let is_refused = if client.is(ClientFlags::MULTI) && actor == Actor::Client {
+        entry.command.flags.contains(Flags::RUNS_QUEUE)
+            && (checked.is_err() || client.is(ClientFlags::DIRTY_EXEC))
+    } else {
+        checked.is_err()
+    };
+    if is_refused && !client.is(ClientFlags::FOLLOWS_REDIRECT) {
+        client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+    }
+    checked
+}
+
+/// Checks a request to a node that is not the serving primary.
+fn check_role(
+    core: &Core,
+    cluster: &Cluster,
+    client: &Client,
+    actor: Actor,
+    flags: Flags,
+) -> Result<(), Error> {
     if cluster.me().is_replica() {
         // `replica-read-only no` does not apply, because the replica may become the primary.
         if !flags.contains(Flags::WRITE) {

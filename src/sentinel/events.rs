@@ -2,7 +2,7 @@
 //! subscribers were told last.
 
 use super::{Asker, Kind, View};
-use crate::cluster::{Node, NodeFlags, NodeId, Standing};
+use crate::cluster::{Node, NodeFlags, NodeId};
 
 /// A message for the channel `channel`.
 #[derive(Debug)]
@@ -73,11 +73,11 @@ impl Events {
         let old = self.primary.get_or_insert_with(|| new.clone());
         let is_same = (old.id, &old.address, &old.hostname, &old.for_clients)
             == (new.id, &new.address, &new.hostname, &new.for_clients);
-        if !is_same && view.standing == Standing::Current {
+        if !is_same && view.is_informed {
             let old = std::mem::replace(old, new.clone());
             self.announce_switch(old, new, &mut events);
         } else if old.id != new.id {
-            // All events name the primary, so they wait until clients may use the new one.
+            // All events name the primary, so they wait until this node names the new one.
             return events;
         }
         let nodes = || view.cluster.nodes().iter().map(|(_, node)| (node, told(view, node)));

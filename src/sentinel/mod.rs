@@ -2,8 +2,10 @@
 //! of the group is both a server and a Sentinel. Nothing here decides about a failover: all answers
 //! come from the cluster's table of nodes.
 //!
-//! - Clients get the address of a primary only while its [`Standing`] is `Current`. In other
-//!   states, lists mark the last known primary as down, so that clients ask the next Sentinel.
+//! - An *informed* node names the last known primary, also during an election, as Sentinel does.
+//!   Each change of this answer is a `+switch-master`, because some libraries never ask again.
+//! - Any other node would miss a failover, so it sends its clients to the next Sentinel.
+//! - Lists mark the primary as down unless its [`Standing`] is `Current`.
 //! - A client is told the ports of its own kind of connection, with or without TLS.
 //!
 //! `describe.rs` has the fields of the replies, and `events.rs` finds the events. The handlers are
@@ -44,11 +46,26 @@ impl Kind {
     }
 }
 
+/// Whether a node has followed its group until now.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Contact {
+    /// The node was informed at the end of the last turn.
+    Kept,
+    /// The node may have missed a failover. The first packets after a gap can be old, so it is not
+    /// enough to hear the majority again.
+    #[default]
+    Lost,
+    /// A busy script keeps the node from following.
+    Busy,
+}
+
 /// A founded group at one moment.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
     pub name: &'a str,
     pub standing: Standing,
+    /// Whether this node knows the address of the primary, and would learn of a successor.
+    pub is_informed: bool,
     cluster: &'a Cluster,
     primary: NodeIndex,
     now_ms: u64,
@@ -56,10 +73,19 @@ pub struct View<'a> {
 
 impl<'a> View<'a> {
     /// `None` if the cluster is no group, or if this node knows no primary yet.
-    pub fn new(cluster: &'a Cluster, now_ms: u64) -> Option<View<'a>> {
-        let (name, primary) = (cluster.settings.group.as_deref()?, cluster.group().primary()?);
-        let standing = cluster.group().standing(primary, now_ms);
-        Some(View { name, standing, cluster, primary, now_ms })
+    pub fn new(cluster: &'a Cluster, contact: Contact, now_ms: u64) -> Option<View<'a>> {
+        let group = cluster.group();
+        let (name, primary) = (cluster.settings.group.as_deref()?, group.primary()?);
+        let is_deaf = contact == Contact::Busy && cluster.electorate().shard_votes();
+        let standing =
+            if is_deaf { Standing::Unconfirmed } else { group.standing(primary, now_ms) };
+        let node = &cluster.nodes()[primary];
+        let awaits_successor = (contact == Contact::Kept || standing == Standing::Failed)
+            && node.is_primary()
+            && !node.is(NodeFlags::NOADDR);
+        let is_informed =
+            standing == Standing::Current || awaits_successor && group.hears_majority(now_ms);
+        Some(View { name, standing, is_informed, cluster, primary, now_ms })
     }
 
     /// The last known primary, whatever its standing.
@@ -67,10 +93,19 @@ impl<'a> View<'a> {
         &self.cluster.nodes()[self.primary]
     }
 
-    /// The address of the primary, if clients should use it.
+    /// The address of the primary, if it is known to work.
     pub fn current_address(&self, asker: Asker<'a>) -> Option<(&'a str, u16)> {
         let is_current = self.standing == Standing::Current;
         is_current.then(|| self.address(Kind::Primary, self.primary(), asker))
+    }
+
+    /// Whether the primary works, and no node that this node hears follows another one.
+    pub fn is_agreed(&self) -> bool {
+        let differs = |(index, node): (NodeIndex, &Node)| {
+            node.replica_of.is_some_and(|it| it != self.primary)
+                && self.cluster.group().hears(index, self.now_ms)
+        };
+        self.standing == Standing::Current && !self.cluster.nodes().iter().any(differs)
     }
 
     /// The nodes of one kind. As in Redis, the list of Sentinels lacks this one.
@@ -105,9 +140,9 @@ impl<'a> View<'a> {
         self.instances(Kind::Replica).count().div_ceil(2) + 1
     }
 
-    /// Whether the group has enough nodes for an election, and this node hears them.
-    pub fn can_fail_over(&self) -> bool {
-        self.cluster.electorate().shard_votes() && self.cluster.group().hears_majority(self.now_ms)
+    /// Why the nodes that this node hears could not replace the primary, if they could not.
+    pub fn obstacle_to_failover(&self) -> Option<&'static str> {
+        self.cluster.group().obstacle_to_failover(self.primary, self.now_ms)
     }
 
     /// The host and the port of a node in the role `kind`. If the node lacks a port for the asker's

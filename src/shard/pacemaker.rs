@@ -133,6 +133,18 @@ impl<Id: Copy + Ord> Pacemaker<Id> {
         heard.is_some_and(|(status, _)| status.members.current.members == quorum.members)
     }
 
+    /// Whether the members that `answers` accepts could elect a primary and commit, according to
+    /// their last statuses. Only for operators: no step of the protocol depends on it.
+    pub fn could_go_on(&self, shard: &Shard<Id>, answers: impl Fn(Id) -> bool) -> bool {
+        let is_complete = |id| match self.peers.get(&id).and_then(|peer| peer.heard.as_ref()) {
+            _ if id == shard.me => shard.is_complete(),
+            heard => heard.is_some_and(|(status, _)| status.is_complete),
+        };
+        let promise = |id| answers(id).then(|| is_complete(id));
+        shard.saved().lists.electing().all(|quorum| quorum.elects(promise))
+            && shard.members().current.reached(|id| answers(id).into()) > 0
+    }
+
     /// Whether a node waits for a commit that has happened.
     pub fn has_news(&self, commit: u64) -> bool {
         self.peers.values().any(|peer| peer.awaited.is_some_and(|offset| offset <= commit))

@@ -93,6 +93,15 @@ impl Connection {
         Ok(Connection { stream, input: Vec::new(), timeout })
     }
 
+    /// Like [`Connection::open`], for a client whose password only the deployment of `own` accepts.
+    pub async fn open_beside(own: HostId, to: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let own = simulated::host(own, |host| host.namespace);
+        if simulated::net::namespace_at(to.ip()).is_some_and(|namespace| namespace != own) {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        Connection::open(to, timeout).await
+    }
+
     /// Selects a database on a new connection.
     pub async fn select(mut self, db: usize) -> io::Result<Connection> {
         if db != 0
@@ -110,18 +119,28 @@ impl Connection {
 
     /// Sends all requests at once, and waits for all replies.
     pub async fn pipeline(&mut self, requests: &[impl AsRef<str>]) -> io::Result<Vec<Reply>> {
-        let (mut output, mut replies) = (Vec::new(), Vec::new());
+        let mut output = Vec::new();
         for request in requests {
             let arguments = split_args(request.as_ref().as_bytes()).expect("balanced quotes");
             write_command(&mut output, arguments.iter().map(Vec::as_slice));
         }
+        self.exchange(output, requests.len()).await
+    }
+
+    /// Waits for a message of a subscription. The connection stays usable after a timeout.
+    pub async fn receive(&mut self) -> io::Result<Reply> {
+        Ok(self.exchange(Vec::new(), 1).await?.remove(0))
+    }
+
+    async fn exchange(&mut self, mut output: Vec<u8>, count: usize) -> io::Result<Vec<Reply>> {
+        let mut replies = Vec::new();
         within(self.timeout, || {
             loop {
                 let mut rest = &self.input[..];
                 if let Some(reply) = Reply::parse(&mut rest) {
                     self.input.drain(..self.input.len() - rest.len());
                     replies.push(reply);
-                    if replies.len() == requests.len() {
+                    if replies.len() == count {
                         return Ok(Some(std::mem::take(&mut replies)));
                     }
                 } else if !self.transfer(&mut output)? {

@@ -1,6 +1,7 @@
 //! What the clients of a failover group see while its nodes fail. `tests/cluster/group.rs` has the
 //! replies of a healthy group.
 
+use super::applications::Applications;
 use super::operator::node_at;
 use super::{Connection, GROUP, Simulation, address, ask_sentinel, for_each_seed, ms};
 
@@ -152,4 +153,75 @@ fn two_restarted_replicas_go_on_without_their_primary() {
         let serves = |node| group.call(node, "INCR key").to_string() == "2";
         group.run_until("a write", ms(3 * TIMEOUT_MS), || (1..3).any(serves));
     });
+}
+
+/// The first Sentinel of each application is on the node that is cut off.
+#[test]
+fn each_library_finds_the_primary_beside_a_node_that_is_cut_off() {
+    for_each_seed(0..2, |seed| {
+        let (group, node) = (start(seed), [2, 0][seed as usize % 2]);
+        let applications = Applications::start(vec![node, 1, 2 - node], ms(TIMEOUT_MS));
+        isolate(node);
+        group.run_for(ms(5 * TIMEOUT_MS));
+        applications.check(ms(TIMEOUT_MS)).unwrap();
+        assert!(sentinel(&group, 1, "CKQUORUM").to_string().starts_with("-NOQUORUM 2 usable"));
+    });
+}
+
+/// A client that only reads gets no error that could close it.
+#[test]
+fn a_former_primary_closes_the_clients_that_came_before_it_knew_the_primary() {
+    let group = start(1);
+    assert_eq!(sentinel(&group, 1, "FAILOVER").to_string(), "OK");
+    group.run_for(ms(TIMEOUT_MS));
+    let (early, late) = group.block_on(async {
+        let connect = async || Connection::open(address(0), ms(5 * TIMEOUT_MS)).await.unwrap();
+        let mut early = connect().await;
+        isolate(0);
+        super::sleep(ms(2 * TIMEOUT_MS)).await;
+        let mut late = connect().await;
+        late.call("SUBSCRIBE channel").await.unwrap();
+        net::repair_all();
+        let late = late.receive().await;
+        (early.call("PING").await, late)
+    });
+    assert_eq!(late.unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    assert!(early.is_ok(), "a client that has chosen a replica stays");
+}
+
+#[test]
+fn a_replica_closes_a_writer_after_its_last_reply() {
+    let group = start(0);
+    let script = r#"EVAL "return redis.call('del', 'key')" 0"#;
+    for requests in [vec!["DEL key"], vec!["MULTI", "DEL key", "PING", "EXEC"], vec![script]] {
+        group.block_on(async move {
+            let mut client = Connection::open(address(1), ms(TIMEOUT_MS)).await.unwrap();
+            assert!(client.pipeline(&requests).await.unwrap().last().unwrap().is_error());
+            assert!(client.call("PING").await.is_err(), "{requests:?}");
+        });
+    }
+}
+
+#[test]
+fn a_node_in_a_busy_script_sends_clients_to_the_next_sentinel() {
+    let group = start(0);
+    group.call(2, "CONFIG SET busy-reply-threshold 1");
+    let script = r#"EVAL "for _ = 1, 1e6 do redis.call('ping') end" 0"#;
+    super::spawn(async move { _ = super::ask(2, script).await });
+    let reply = group.block_on(async {
+        super::sleep(ms(20)).await;
+        let reply = ask_sentinel(2, &format!("SENTINEL GET-MASTER-ADDR-BY-NAME {GROUP}")).await;
+        super::ask(2, "SCRIPT KILL").await.and(reply)
+    });
+    assert!(reply.unwrap().to_string().starts_with("-IDONTKNOW"));
+    group.run_until("an answer", ms(TIMEOUT_MS), || named(&group, 2) == Some(0));
+}
+
+#[test]
+fn ckquorum_counts_the_members_that_a_successor_needs() {
+    let group = start(1);
+    assert!(sentinel(&group, 1, "CKQUORUM").to_string().starts_with("OK 3 usable"));
+    group.call(0, "CONFIG SET min-replicas-to-ack 2");
+    group.run_for(ms(TIMEOUT_MS));
+    assert!(sentinel(&group, 1, "CKQUORUM").to_string().contains("Too few members"));
 }

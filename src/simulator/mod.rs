@@ -19,6 +19,7 @@
 //! the figures of the process: `used_memory` is 0, and `maxmemory` limits only the keys.
 
 mod agreement;
+mod applications;
 mod bus;
 mod client;
 mod confirmations;

@@ -10,6 +10,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::applications::Applications;
 use super::faults::{Fault, Faults};
 use super::history::{Anomaly, Finding, Outcome};
 use super::plan::{Plan, Topology, pick};
@@ -39,6 +40,8 @@ struct Run {
     nodes: Nodes,
     watch: Rc<Watch>,
     history: History,
+    /// Only a group has them.
+    applications: Option<Rc<Applications>>,
     rng: Rng,
 }
 
@@ -52,6 +55,7 @@ fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
         nodes,
         watch: Rc::clone(&watch),
         history: history.clone(),
+        applications: None,
         rng,
     };
     let running = Rc::new(());
@@ -116,6 +120,11 @@ impl Run {
     fn start_clients(&mut self, end: Duration) {
         let pause = self.plan.client_pause;
         (1..=CLIENTS).for_each(|number| spawn(self.client(number).run(end, pause)));
+        if self.plan.topology.is_group() {
+            let mut sentinels = Vec::from_iter(0..self.nodes.count());
+            sentinels.rotate_left(self.rng.below(self.nodes.count() as u64) as usize);
+            self.applications = Some(Applications::start(sentinels, self.plan.timeout));
+        }
         if !self.plan.topology.has_quorum() {
             return;
         }
@@ -136,7 +145,12 @@ impl Run {
         healing::heal(&self.nodes, faults, reader).await?;
         if self.plan.topology.is_cluster() {
             service::check(&self.nodes, &self.plan, faults, &mut self.rng).await?;
+            self.applications.iter().try_for_each(|it| it.check(2 * self.plan.timeout))?;
             healing::heal(&self.nodes, faults, reader).await?;
+        }
+        if let Some(applications) = &self.applications {
+            sleep(3 * self.plan.timeout).await;
+            applications.check(2 * self.plan.timeout)?;
         }
         Ok(())
     }

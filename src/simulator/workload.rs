@@ -14,7 +14,7 @@ use super::plan::pick;
 use super::{Connection, GROUP, Reply, address, ask_sentinel, ms, sleep};
 use crate::base::rng::Rng;
 use crate::durability::is_uncommitted;
-use crate::io::simulated::{self, HostId, net};
+use crate::io::simulated::{self, HostId};
 
 /// The hash tags of all keys. In a cluster of three shards, two lie in the first shard and one in
 /// the second.
@@ -242,11 +242,7 @@ impl Client {
     /// An old address may belong to another deployment by now. A real client would fail to log in
     /// there, or would refuse the certificate.
     async fn connect(&self, node: SocketAddr) -> io::Result<Connection> {
-        let own = simulated::host(self.seeds[0], |host| host.namespace);
-        if net::namespace_at(node.ip()).is_some_and(|namespace| namespace != own) {
-            return Err(io::ErrorKind::PermissionDenied.into());
-        }
-        Connection::open(node, self.timeout).await
+        Connection::open_beside(self.seeds[0], node, self.timeout).await
     }
 
     /// Appends to a list. Returns whether the write was acknowledged.

@@ -40,6 +40,12 @@ impl Node {
         }
     }
 
+    fn found_alone(&self, admin: &mut Client) {
+        let seed = format!("127.0.0.1:{}@{}", self.port(), self.handle.bus_port().unwrap());
+        admin.call(&["CONFIG", "SET", "cluster-seeds", &seed, "cluster-bootstrap-nodes", "1"]);
+        wait_until("a group of one", || self.named_port() == Some(self.port()));
+    }
+
     fn passes_primary_check(&self) -> bool {
         http_get(self.handle.http_address().expect("a port"), "/primary").contains(" 200 ")
     }
@@ -81,6 +87,7 @@ fn start_group(settings: &[(&str, &str)]) -> [Node; 3] {
         let is_ready = |node: &Node| {
             http_get(node.handle.http_address().unwrap(), "/readyz").contains(" 200 ")
                 && node.named_port() == Some(nodes[0].port())
+                && !node.sentinel().run("SENTINEL CKQUORUM jobs").is_error()
                 && node.sentinel().run("SENTINEL SENTINELS jobs").items().len() == 2
                 && node.sentinel().run("SENTINEL REPLICAS jobs").items().len() == 2
         };
@@ -118,8 +125,10 @@ fn a_node_that_has_not_joined_serves_no_keys() {
     let node = start_node(&[]);
     let mut client = node.connect();
     assert!(client.run("SET key value").error().starts_with("READONLY "));
-    assert!(client.run("GET key").error().starts_with("MASTERDOWN "));
-    assert_eq!(field(&mut client, "failover_group_state"), "forming");
+    assert!(client.is_closed());
+    assert!(node.connect().run("GET key").error().starts_with("MASTERDOWN "));
+    assert!(node.sentinel().run("SENTINEL REPLICAS jobs").error().starts_with("IDONTKNOW "));
+    assert_eq!(field(&mut node.connect(), "failover_group_state"), "forming");
     assert_eq!((node.named_port(), node.passes_primary_check()), (None, false));
     assert_eq!(node.sentinel().run_raw("SENTINEL MASTERS"), "*0\r\n");
 }
@@ -152,6 +161,8 @@ fn clients_see_a_standalone_server() {
     reader.expect(&[("CONFIG SET replica-read-only no", "OK"), ("SELECT 7", "OK")]);
     assert_eq!(reader.run("GET b").text(), "2");
     assert!(reader.run("SET b 3").error().starts_with("READONLY "));
+    assert!(reader.is_closed());
+    let mut reader = replica.connect();
     reader.expect(&[("CLIENT CAPA redirect", "OK")]);
     assert_eq!(reader.run("SET b 3").error(), format!("REDIRECT 127.0.0.1:{}", primary.port()));
 
@@ -255,6 +266,7 @@ fn the_sentinel_port_has_the_users_of_the_node() {
     assert!(app.run("SENTINEL FAILOVER jobs").error().starts_with("NOPERM"));
 
     client.expect(&[("CONFIG SET sentinel-requires-login no", "OK")]);
+    node.found_alone(&mut client);
     assert!(!stranger.run("HELLO 2").is_error() && !stranger.run("SENTINEL MASTERS").is_error());
     assert!(stranger.run("SENTINEL FAILOVER jobs").error().starts_with("NOAUTH"));
     assert!(node.connect().run("PING").error().starts_with("NOAUTH"));
@@ -281,9 +293,7 @@ fn a_client_is_told_the_ports_of_its_kind_of_connection() {
         ("tls-auth-clients", "no"),
     ]);
     let node = start_node(&settings);
-    let seed = format!("127.0.0.1:{}@{}", node.port(), node.handle.bus_port().unwrap());
-    node.connect().call(&["CONFIG", "SET", "cluster-seeds", &seed, "cluster-bootstrap-nodes", "1"]);
-    wait_until("a group of one", || node.named_port() == Some(node.port()));
+    node.found_alone(&mut node.connect());
     let expected = "*2\r\n$9\r\nlocalhost\r\n$4\r\n7777\r\n";
     let request = "SENTINEL GET-MASTER-ADDR-BY-NAME jobs\r\n";
     assert_eq!(tls::ask(&mut authority.connect(port, None), request, expected).unwrap(), expected);
