@@ -160,7 +160,7 @@ impl<Id: Copy + Ord> Shard<Id> {
             panic!("only a candidate has a ballot");
         };
         (self.term, self.role) = (Some(term), Role::Primary(Primary::default()));
-        (self.confirmed_max, self.grant) = (self.position, None);
+        (self.confirmed_max, self.restored, self.grant) = (self.position, None, None);
         let lists = &self.saved.lists;
         if *lists == Lists::default() && demand.quorum.is_none() {
             return;

@@ -26,6 +26,8 @@
 //! 5. **Recovery.** A member may have lost data in a restart or a full synchronization. Its promise
 //!    counts only when it is *complete* again: it has all that it may have confirmed (\[VR\] 4.3).
 //!    If too few members are complete, a candidate needs the promises of all members.
+//!    A restarted member learns from a primary what it needs, or its last run has vouched that its
+//!    files have all that it has confirmed. Only a member that has all of that vouches.
 //! 6. **Members.** While the members change, commits and elections need the old and the new quorum
 //!    (\[Raft\] 4.3). The lists are in nodes.conf and not in the log, so that a member without data
 //!    still knows whom to ask (\[Mongo\]). If the old quorum cannot commit, a candidate proposes
@@ -36,6 +38,7 @@
 //!    such a member counts only after the lease has ended, or after that primary has promised, too
 //!    (\[Raft\] 6.4.1). A restart forgets a grant, but a restarted member counts only after it has
 //!    made a new grant, or together with all other members. A primary is always one of these.
+//!    Files make a member count only after the length of its last lease, which is on the disk.
 //! 8. **Voters.** A candidate needs the votes of the majority of each list with three or more
 //!    members. For a shorter list, it needs the majority of the cluster's primaries. So two
 //!    candidates with the same list share a voter. A list gets its third member in an election.
@@ -53,6 +56,7 @@
 //! | `position.rs`, `members.rs` | terms, positions and quorums |
 //! | `candidate.rs` | counts promises |
 //! | `primary.rs` | the commit point, the lease, and changes of the members |
+//! | `restart.rs` | files make a restarted member complete |
 //! | `voter.rs` | who votes, and what a voter checks |
 //! | `pacemaker.rs` | when a member sends its status, and when it stands. Not needed for safety. |
 
@@ -61,6 +65,7 @@ mod members;
 mod pacemaker;
 mod position;
 mod primary;
+mod restart;
 mod voter;
 
 use std::collections::BTreeSet;
@@ -73,6 +78,7 @@ pub use self::members::{Acks, Lists, Members, Proposal, Quorum, Version};
 pub use self::pacemaker::{LEASE_MS_MAX, Outlook, Pacemaker, Timing};
 pub use self::position::{Position, Term};
 use self::primary::Primary;
+use self::restart::Restored;
 pub use self::voter::{Ballot, Refusal, VOTERS_MIN, Voter, is_majority};
 use crate::base::bounds;
 
@@ -84,11 +90,14 @@ pub struct Saved<Id: Ord> {
     pub lists: Lists<Id>,
     /// Nodes that will never answer again. They count as members that have lost their data.
     pub departed: BTreeSet<Id>,
+    /// Each lease that this member has granted ends within this time.
+    #[serde(default, deserialize_with = "lease")]
+    pub lease_ms: u64,
 }
 
 impl<Id: Ord> Default for Saved<Id> {
     fn default() -> Self {
-        Saved { promised: None, lists: Lists::default(), departed: BTreeSet::new() }
+        Saved { promised: None, lists: Lists::default(), departed: BTreeSet::new(), lease_ms: 0 }
     }
 }
 
@@ -185,6 +194,7 @@ pub struct Shard<Id: Ord> {
     position: Option<Position<Id>>,
     /// This member has confirmed nothing beyond this position. `None` after a restart.
     confirmed_max: Option<Position<Id>>,
+    restored: Option<Restored<Id>>,
     commit: Option<Position<Id>>,
     grant: Option<Grant<Id>>,
 }
@@ -199,10 +209,10 @@ impl<Id: Copy + Ord> Shard<Id> {
         let is_new =
             saved.lists == Lists::default() && saved.promised.is_none_or(|it| it.epoch == 0);
         let confirmed_max = is_new.then_some(Position { term: None, offset: 0 });
-        let (position, commit, grant) = (None, None, None);
+        let (position, restored, commit, grant) = (None, None, None, None);
         let is_dirty = term > saved.promised;
         let saved = Saved { promised: saved.promised.max(term), ..saved };
-        Shard { me, saved, is_dirty, term, role, position, confirmed_max, commit, grant }
+        Shard { me, saved, is_dirty, term, role, position, confirmed_max, restored, commit, grant }
     }
 
     // ---- the disk
@@ -297,6 +307,9 @@ impl<Id: Copy + Ord> Shard<Id> {
         if self.confirmed_max.is_some() {
             self.confirmed_max = self.confirmed_max.max(position);
         }
+        if let Some(restored) = &mut self.restored {
+            restored.confirmed_max = restored.confirmed_max.max(position);
+        }
         if let (Role::Primary(primary), Some(position)) = (&mut self.role, position) {
             primary.on_position(position, self.term);
         }
@@ -374,6 +387,7 @@ impl<Id: Copy + Ord> Shard<Id> {
                     status,
                     commit,
                     Grant { term, primary_until_ms: lease_until_ms, ms },
+                    now_ms,
                 );
             }
         }
@@ -416,7 +430,13 @@ impl<Id: Copy + Ord> Shard<Id> {
     }
 
     /// Processes a status of the primary of the newest term.
-    fn on_primary(&mut self, status: &Status<Id>, commit: Option<u64>, asked: Grant<Id>) {
+    fn on_primary(
+        &mut self,
+        status: &Status<Id>,
+        commit: Option<u64>,
+        asked: Grant<Id>,
+        now_ms: u64,
+    ) {
         self.commit = self.commit.max(commit.map(|offset| Position { term: self.term, offset }));
         if self.saved.promised != self.term {
             return;
@@ -428,6 +448,8 @@ impl<Id: Copy + Ord> Shard<Id> {
         }
         let old = self.grant.filter(|old| old.term == asked.term).unwrap_or(asked);
         let primary_until_ms = old.primary_until_ms.max(asked.primary_until_ms);
-        self.grant = Some(Grant { primary_until_ms, ms: old.ms.max(asked.ms), ..asked });
+        let ms = old.ms.max(asked.ms);
+        self.grant = Some(Grant { primary_until_ms, ms, ..asked });
+        self.save_lease(ms - now_ms);
     }
 }

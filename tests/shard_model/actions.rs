@@ -1,6 +1,7 @@
 //! Everything that can happen next. A message that no action delivers is lost.
 
 use crate::Id;
+use crate::bounds::Vouchers;
 use crate::electorate::Electorate;
 use crate::log::Log;
 use crate::node::{Event, Life, Message, Node};
@@ -113,6 +114,9 @@ impl Choices<'_> {
             self.follow(node);
         }
         self.fail(node);
+        if self.world.bounds.vouchers != Vouchers::None {
+            self.restore(node);
+        }
     }
 
     /// A node that is a voter asks itself first.
@@ -221,6 +225,20 @@ impl Choices<'_> {
         if self.state.budget.departures > 0 {
             self.add(node, Event::Leave);
             self.add(node, Event::Die);
+        }
+    }
+
+    fn restore(&mut self, node: &Node) {
+        let now = self.state.now.into();
+        self.add(node, Event::LearnTime(now));
+        if self.state.budget.crashes == 0 || !node.shard.may_vouch() {
+            return;
+        }
+        for log in node.log.prefixes() {
+            let is_covered = log == node.log || Some(log.position()) >= node.owed;
+            if is_covered || self.world.bounds.vouchers == Vouchers::False {
+                self.add(node, Event::Restore(log, now));
+            }
         }
     }
 

@@ -37,6 +37,17 @@ impl Budget {
     }
 }
 
+/// Which files a restarted member may find with the voucher of its last run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Vouchers {
+    #[default]
+    None,
+    /// The files lack only writes that the member has not confirmed.
+    True,
+    /// The files may lack any writes, as in an old copy of a volume. The search must fail.
+    False,
+}
+
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Bounds {
     /// The members at the start. Node 0 is their primary. With 0, the list of members is empty.
@@ -55,6 +66,7 @@ pub struct Bounds {
     pub late: u8,
     /// With 1, saving, loading and confirming are steps of their own.
     pub slow: u8,
+    pub vouchers: Vouchers,
     pub opening: Opening,
     pub budget: Budget,
 }
@@ -65,6 +77,8 @@ impl Bounds {
         let mut bounds = Bounds { acks: 1, ..Bounds::default() };
         for word in text.split_whitespace() {
             match word.split_once('=').expect("a bound is NAME=VALUE") {
+                ("vouchers", "true") => bounds.vouchers = Vouchers::True,
+                ("vouchers", "false") => bounds.vouchers = Vouchers::False,
                 ("opening", "replaced") => bounds.opening = Opening::Replaced,
                 ("opening", "outsider") => bounds.opening = Opening::Outsider,
                 ("opening", "emptied") => bounds.opening = Opening::Emptied,

@@ -94,6 +94,18 @@ fn three_members_fail_over() {
 }
 
 #[test]
+fn members_restart_with_their_files() {
+    exhaust("members=2 vouchers=true terms=1 writes=1 crashes=2 ticks=1", &[Failover]);
+    exhaust("members=3 vouchers=true terms=1 crashes=1 ticks=1", &[]);
+}
+
+#[test]
+#[should_panic(expected = "a later primary lacks a committed entry")]
+fn a_false_voucher_loses_a_write() {
+    exhaust("members=3 vouchers=false terms=1 writes=1 crashes=1", &[]);
+}
+
+#[test]
 fn members_come_and_go() {
     let sights = [Failover, JointChange, VotedChange];
     exhaust("members=2 terms=1 writes=1 changes=1 departures=1", &sights);

@@ -44,6 +44,9 @@ pub enum Event {
     Save,
     /// The process starts again, and finds this log.
     Crash(Log),
+    /// The process starts again at this time, and loads a log for which it has vouched.
+    Restore(Log, u64),
+    LearnTime(u64),
     Load,
     Leave,
     /// A node that has left hears of a candidate's epoch.
@@ -128,6 +131,12 @@ impl Node {
             Event::Confirm => self.confirm(),
             Event::Save => self.save(),
             Event::Crash(log) => self.restart(log),
+            Event::Restore(log, now) => {
+                self.restart(log);
+                self.set_log(log);
+                self.shard.restore(now, 0);
+            }
+            Event::LearnTime(now) => self.shard.on_time(now),
             Event::Load => self.set_log(self.log),
             Event::Leave => {
                 let epoch = self.shard.saved().promised.map_or(0, |term| term.epoch);

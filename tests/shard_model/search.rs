@@ -203,7 +203,7 @@ impl Search {
 fn rarity(event: Event) -> u64 {
     match event {
         Event::Stand { epoch, quorum, .. } => (2 + 6 * u64::from(quorum.is_some())) << (epoch / 2),
-        Event::Crash(_) | Event::Leave | Event::Die => 32,
+        Event::Crash(_) | Event::Restore(..) | Event::Leave | Event::Die => 32,
         Event::Change(_) | Event::Flush { .. } | Event::LearnTerm(_) => 4,
         _ => 1,
     }

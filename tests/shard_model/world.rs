@@ -103,7 +103,7 @@ impl State {
                 budget.syncs -= u8::from(source.log.starts_with(node.log));
             }
             Event::Write(_) => budget.writes -= 1,
-            Event::Crash(_) => budget.crashes -= 1,
+            Event::Crash(_) | Event::Restore(..) => budget.crashes -= 1,
             Event::Leave | Event::Die => budget.departures -= 1,
             Event::Join => budget.returns -= 1,
             _ => {}
@@ -155,7 +155,10 @@ impl World {
             Action::At(id, event) => {
                 self.step(&mut state, id, event)?;
                 let has_lost = state.node(id).lacks_data && !old.node(id).lacks_data;
-                let is_start = matches!(event, Event::Crash(_) | Event::Leave | Event::Join);
+                let is_start = matches!(
+                    event,
+                    Event::Crash(_) | Event::Restore(..) | Event::Leave | Event::Join
+                );
                 if state.nodes == old.nodes && !is_start || has_lost && !state.has_enough_data() {
                     return Ok(None);
                 }

@@ -351,7 +351,10 @@ fn terms_and_members_survive_a_restart() {
     let records = [(cluster.me().shard, record)].into();
     cluster.leaders = Leaders::restore(Epoch(9), Epoch(0), records);
     cluster.with_role(|role, cx| {
-        role.restart_protocol(Saved { promised: Some(term), lists, departed: [b].into() }, cx)
+        role.restart_protocol(
+            Saved { promised: Some(term), lists, departed: [b].into(), lease_ms: 750 },
+            cx,
+        )
     });
     let again = loaded(&cluster.to_nodes_conf());
     assert_eq!(
