@@ -115,6 +115,11 @@ impl Aof {
         self.rewrites.is_scheduled = true;
     }
 
+    /// Whether a client has asked for a rewrite, or the files need one to become complete.
+    pub fn awaits_snapshot(&self) -> bool {
+        !self.is_rewriting() && (self.rewrites.is_scheduled || self.is_lost())
+    }
+
     /// Call this if a client requests a rewrite, which earlier failures must not delay.
     pub fn forget_failures(&mut self) {
         self.rewrites.failures = 0;

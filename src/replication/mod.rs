@@ -68,6 +68,7 @@ use self::primary_link::PrimaryLink;
 pub use self::role::NewRole;
 use self::send_snapshot::SharedSnapshot;
 pub use self::session::{Ack, Options, Round, Session, Unsent};
+pub use self::spool::Spool;
 use self::spool::Spools;
 use crate::clients::ClientId;
 use crate::clients::pause::Pause;

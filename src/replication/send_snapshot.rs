@@ -192,6 +192,11 @@ impl Replication {
         )
     }
 
+    /// Whether a replica waits for the beginning of its snapshot.
+    pub fn awaits_snapshot(&self) -> bool {
+        self.sessions.iter().any(Session::waits_for_snapshot)
+    }
+
     /// Begins the next snapshot that replicas wait for, if it is due and nothing prevents it.
     pub fn start_wanted_snapshot(&mut self, env: &mut Env<'_>) {
         let Some(((contents, dialect), is_streamed)) = self.wanted_snapshot(env) else { return };
@@ -327,13 +332,14 @@ impl Replication {
     }
 
     /// Gives each reader with a full buffer a temporary file: at once if clients wait for the
-    /// snapshot, and after [`PATIENCE_MS`] if other replicas wait. If creating the file fails, the
-    /// snapshot stays as slow as this reader. But clients do not wait for one that reads nothing.
+    /// snapshot, and after [`PATIENCE_MS`] if other readers or snapshots wait. If creating the file
+    /// fails, the snapshot stays as slow as this reader. But clients do not wait for one that reads
+    /// nothing.
     fn spool_slow_readers(&mut self, env: &mut Env<'_>) {
         let clients_wait = env.snapshots.delays_clients();
-        let replicas_wait = self.stream_readers().any(|session| session.output.pending() == 0)
-            || self.sessions.iter().any(Session::waits_for_snapshot);
-        if !clients_wait && !replicas_wait {
+        let others_wait = self.stream_readers().any(|session| session.output.pending() == 0)
+            || env.snapshots.is_awaited();
+        if !clients_wait && !others_wait {
             return;
         }
         let (now_ms, mut stuck) = (env.now.ms(), Vec::new());

@@ -1,4 +1,4 @@
-//! Temporary files that keep bytes for replicas, so that these bytes need no memory.
+//! Temporary files that keep bytes for replicas and migrations, so that these bytes need no memory.
 //!
 //! A replica needs the log from the beginning of its snapshot, but reads the log only after it has
 //! loaded the snapshot. A replica behind a slow link falls behind, too. The log for these replicas
@@ -15,6 +15,7 @@ use super::Env;
 use crate::base::alloc;
 use crate::base::limits::{SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
 use crate::base::text::strerror;
+use crate::config::Config;
 use crate::io::disk::aligned::Aligned;
 use crate::io::disk::space::Space;
 use crate::io::disk::{Advice, File, disk};
@@ -37,7 +38,7 @@ impl Spools {
         if self.have_failed(env.now.ms()) {
             return None;
         }
-        let created = Spool::create(start, env).inspect_err(|error| {
+        let created = Spool::create(start, env.config, env.waker).inspect_err(|error| {
             log::warn!("Can't create a temporary file for replicas: {}", strerror(error));
             self.note_failure(env.now.ms());
         });
@@ -81,7 +82,7 @@ impl Drop for PieceSender {
 
 /// A file without a name. A worker appends to it, and the loop reads from it. The file is gone when
 /// it is closed, even if the process is killed.
-pub(super) struct Spool {
+pub struct Spool {
     shared: Arc<Shared>,
     /// The offset of the first byte.
     start: u64,
@@ -100,15 +101,16 @@ struct Shared {
 }
 
 impl Spool {
-    fn create(start: u64, env: &Env<'_>) -> io::Result<Spool> {
-        let file = disk().create_unnamed(&env.config.path(b"."))?;
+    /// Creates a file whose first byte has the offset `start`.
+    pub fn create(start: u64, config: &Config, waker: &Waker) -> io::Result<Spool> {
+        let file = disk().create_unnamed(&config.path(b"."))?;
         let (written, released_bytes, has_failed) = (start.into(), 0.into(), false.into());
         let shared = Arc::new(Shared { file, written, released_bytes, has_failed });
         let (sender, inbox) = channel();
         let worker = Thread::named("spool").low_priority().start(Appender {
             shared: Arc::clone(&shared),
             inbox,
-            waker: env.waker.clone(),
+            waker: waker.clone(),
             space: Space::default(),
             end: Aligned::new(FileEnd(Arc::clone(&shared))),
             hole_bytes: 0,
@@ -117,7 +119,7 @@ impl Spool {
     }
 
     /// Appends bytes. They can be read as soon as [`Spool::written`] includes them.
-    pub(super) fn push(&mut self, piece: Bytes) {
+    pub fn push(&mut self, piece: Bytes) {
         self.end += piece.len() as u64;
         self.pieces.send(piece);
     }
@@ -130,27 +132,27 @@ impl Spool {
     }
 
     /// The offset after the last appended byte.
-    pub(super) fn end(&self) -> u64 {
+    pub fn end(&self) -> u64 {
         self.end
     }
 
     /// The offset up to which the file has the bytes.
-    pub(super) fn written(&self) -> u64 {
+    pub fn written(&self) -> u64 {
         self.shared.written.load(Ordering::Acquire)
     }
 
     /// The number of appended bytes that are still in memory.
-    pub(super) fn unwritten_bytes(&self) -> usize {
+    pub fn unwritten_bytes(&self) -> usize {
         (self.end - self.written()) as usize
     }
 
     /// Whether a write has failed. Then the bytes after [`Spool::written`] are lost.
-    pub(super) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         self.shared.has_failed.load(Ordering::Acquire)
     }
 
     /// Reads the next bytes from `offset` on.
-    pub(super) fn read(&self, offset: u64) -> io::Result<Bytes> {
+    pub fn read(&self, offset: u64) -> io::Result<Bytes> {
         let length = self.written().saturating_sub(offset).min(SYNC_CHUNK_BYTES as u64);
         if length == 0 || offset < self.start {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -211,7 +213,7 @@ impl Worker for Appender {
         if !self.shared.has_failed.load(Ordering::Relaxed)
             && let Err(error) = self.append(&piece)
         {
-            log::warn!("Can't write a temporary file for replicas: {}", strerror(&error));
+            log::warn!("Can't write a temporary file: {}", strerror(&error));
             self.shared.has_failed.store(true, Ordering::Release);
         }
         // The loop must see that the memory of the piece is free.

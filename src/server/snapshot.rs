@@ -85,6 +85,8 @@ impl EventLoop {
             let _ = core.start_snapshot(Purpose::Save);
         }
         self.start_wanted_save(core);
+        core.snapshots
+            .set_awaited(core.replication.awaits_snapshot() || core.aof.awaits_snapshot());
     }
 
     /// Begins the load at the start, and loads the first slice. An append-only file is newer than

@@ -220,6 +220,8 @@ pub struct Snapshots {
     delays_clients: bool,
     /// BGSAVE SCHEDULE
     is_scheduled: bool,
+    /// Whether a replica or the append-only file waits for the next snapshot.
+    is_awaited: bool,
     /// The number in the name of the last temporary file.
     file_number: u64,
     waker: Option<Waker>,
@@ -235,6 +237,7 @@ impl Snapshots {
             share: Share::default(),
             delays_clients: false,
             is_scheduled: false,
+            is_awaited: false,
             file_number: 0,
             waker: None,
             figures: Figures { last_save: now, ..Figures::default() },
@@ -244,6 +247,11 @@ impl Snapshots {
     /// A worker wakes the loop when it needs more keys, has a piece of a stream, or has ended.
     pub fn set_waker(&mut self, waker: Waker) {
         self.waker = Some(waker);
+    }
+
+    /// For workers that take the pieces of a stream.
+    pub fn waker(&self) -> &Waker {
+        self.waker.as_ref().expect("a stream needs an event loop")
     }
 
     pub fn figures(&self) -> &Figures {
@@ -306,6 +314,16 @@ impl Snapshots {
     }
 
     // ---- when a save is due
+
+    /// Notes whether a replica or the append-only file waits for the next snapshot.
+    pub fn set_awaited(&mut self, is_awaited: bool) {
+        self.is_awaited = is_awaited;
+    }
+
+    /// Whether another snapshot must begin. Then a stream must not wait for a slow reader.
+    pub fn is_awaited(&self) -> bool {
+        self.is_awaited || self.is_scheduled
+    }
 
     /// BGSAVE SCHEDULE
     pub fn schedule(&mut self) {

@@ -1,12 +1,11 @@
 //! The source of a migration: sends a snapshot of the slots and then their changes, pauses writes
 //! until the target has all of them, and gives the slots away.
 
-use std::collections::VecDeque;
-
-use bytes::Bytes;
+use std::io;
 
 use super::changes::{Changes, FirstKey};
 use super::handshake::Handshake;
+use super::pieces::Pieces;
 use super::{
     Action, Env, Facts, Flow, HEARTBEAT_MS, Operation, Outcome, SlotMigrations, State, fail,
     message,
@@ -21,7 +20,7 @@ use crate::log::Log;
 use crate::rdb::{WriteOptions, dump};
 use crate::replication::replica_output_limit;
 use crate::resp::{Args, write_command};
-use crate::snapshot::{self, Purpose, Snapshots};
+use crate::snapshot::{self, Snapshots};
 
 /// The connection gets further bytes of the snapshot while it has fewer unsent ones.
 const WINDOW_BYTES: usize = 1024 * 1024;
@@ -87,12 +86,10 @@ pub(super) struct Link {
 
 enum Stage {
     WaitsToSnapshot,
-    /// `pieces` are taken from the snapshot, but not sent.
     Snapshotting {
-        pieces: VecDeque<Bytes>,
+        pieces: Pieces,
         /// The keys and the bytes that the snapshot has so far.
         written: (u64, u64),
-        is_complete: bool,
     },
     Streaming,
     /// The members of the shard must have the log up to this offset first. If they lagged, they
@@ -191,13 +188,13 @@ impl SlotMigrations {
         });
     }
 
-    /// Call this when a snapshot with [`Purpose::Slots`] has ended.
+    /// Call this when a snapshot with [`snapshot::Purpose::Slots`] has ended.
     pub fn on_snapshot_end(&mut self, has_succeeded: bool, env: &mut Env<'_>) {
         self.step(env, |job, env| {
             if let State::Export(export) = &mut job.state
-                && let Export::Open(Link { stage: Stage::Snapshotting { is_complete, .. }, .. }) =
+                && let Export::Open(Link { stage: Stage::Snapshotting { pieces, .. }, .. }) =
                     &mut **export
-                && !std::mem::replace(is_complete, true)
+                && !std::mem::replace(&mut pieces.is_complete, true)
                 && !has_succeeded
             {
                 job.facts.check(env)?;
@@ -283,18 +280,14 @@ impl Export {
         clients: &Clients,
         snapshots: &Snapshots,
     ) -> bool {
-        let Export::Open(
-            link @ Link { stage: Stage::Snapshotting { pieces, is_complete, .. }, .. },
-        ) = self
+        let Export::Open(link @ Link { stage: Stage::Snapshotting { pieces, .. }, .. }) = self
         else {
             return false;
         };
         let may_send = left.credit_bytes > 0 && link.output_bytes(clients) < WINDOW_BYTES;
-        match is_complete {
-            true => may_send || pieces.is_empty(),
-            false if snapshots.has_pieces() => may_send || snapshots.delays_clients(),
-            false => may_send && !pieces.is_empty(),
-        }
+        may_send && pieces.can_pop(snapshots)
+            || pieces.can_take_early(snapshots)
+            || pieces.are_all_sent()
     }
 
     pub(super) fn poll(
@@ -383,7 +376,7 @@ impl Export {
     pub(super) fn stop(&mut self, facts: &Facts, outcome: &Outcome, env: &mut Env<'_>) {
         match self {
             Export::Open(Link { client, stage, .. }) => {
-                if matches!(stage, Stage::Snapshotting { is_complete: false, .. }) {
+                if matches!(stage, Stage::Snapshotting { pieces, .. } if !pieces.is_complete) {
                     env.snapshots.cancel(env.keyspace);
                 }
                 env.actions.push(Action::Close(*client));
@@ -413,7 +406,7 @@ impl Link {
     fn waiting_bytes(&self) -> usize {
         let changes = self.changes.as_ref().map_or(0, |changes| changes.picked.pending());
         let Stage::Snapshotting { pieces, .. } = &self.stage else { return changes };
-        changes + pieces.iter().map(Bytes::len).sum::<usize>()
+        changes + pieces.memory_bytes()
     }
 
     fn poll(
@@ -433,7 +426,12 @@ impl Link {
         self.check(facts, env)?;
         match self.stage {
             Stage::WaitsToSnapshot => self.begin_snapshot(facts, env)?,
-            Stage::Snapshotting { .. } => self.send_snapshot(facts, bandwidth.credit_bytes, env),
+            Stage::Snapshotting { .. } => {
+                if let Err(error) = self.send_snapshot(facts, bandwidth.credit_bytes, env) {
+                    let words = strerror(&error);
+                    return fail(format!("Can't keep the snapshot in a temporary file: {words}"));
+                }
+            }
             _ => {}
         }
         if matches!(self.stage, Stage::Streaming | Stage::WaitsToPause(_)) {
@@ -495,8 +493,7 @@ impl Link {
             self.send_libraries(facts, env);
         }
         self.changes = Some(Changes::begin(env.log, needs_libraries));
-        self.stage =
-            Stage::Snapshotting { pieces: VecDeque::new(), written: (0, 0), is_complete: false };
+        self.stage = Stage::Snapshotting { pieces: Pieces::default(), written: (0, 0) };
         Flow::Continue(())
     }
 
@@ -519,45 +516,41 @@ impl Link {
         }
     }
 
-    fn send_snapshot(&mut self, facts: &mut Facts, credit_bytes: i64, env: &mut Env<'_>) {
-        let Stage::Snapshotting { pieces, written, is_complete } = &mut self.stage else { return };
-        let Some(client) = env.clients.by_id_mut(self.client) else { return };
+    fn send_snapshot(
+        &mut self,
+        facts: &mut Facts,
+        credit_bytes: i64,
+        env: &mut Env<'_>,
+    ) -> io::Result<()> {
+        let Stage::Snapshotting { pieces, written } = &mut self.stage else { return Ok(()) };
+        let Some(client) = env.clients.by_id_mut(self.client) else { return Ok(()) };
         let (token, output) = (client.token, &mut client.reply.output);
-        let next_piece = |snapshots: &mut Snapshots| {
-            let is_own = !*is_complete && snapshots.purpose() == Some(Purpose::Slots);
-            is_own.then(|| snapshots.next_piece()).flatten()
-        };
-        // The snapshot goes to memory, rather than making clients wait for the target.
-        while env.snapshots.delays_clients()
-            && let Some(piece) = next_piece(env.snapshots)
-        {
-            pieces.push_back(piece);
-        }
+        pieces.take_early(env.snapshots, env.config)?;
         let mut sent_bytes = 0;
         while let Ok(left @ 1..) = usize::try_from(credit_bytes - sent_bytes as i64)
             && output.pending() < WINDOW_BYTES
-            && let Some(mut piece) = pieces.pop_front().or_else(|| next_piece(env.snapshots))
+            && let Some(piece) = pieces.pop(left, env.snapshots)?
         {
-            if piece.len() > left {
-                pieces.push_front(piece.split_off(left));
-            }
             sent_bytes += piece.len();
             output.push_shared(piece);
         }
         facts.bytes += sent_bytes as u64;
-        if !*is_complete && let Some(progress) = env.snapshots.progress() {
+        if !pieces.is_complete
+            && let Some(progress) = env.snapshots.progress()
+        {
             *written = (progress.keys_written, progress.streamed_bytes);
         }
         // The snapshot runs ahead of the connection, so only a part of its keys is sent.
         let (keys, bytes) = (u128::from(written.0), u128::from(written.1.max(facts.bytes).max(1)));
         facts.keys = (keys * u128::from(facts.bytes) / bytes) as u64;
-        if *is_complete && pieces.is_empty() {
+        if pieces.are_all_sent() {
             output.append(&message(&[b"SNAPSHOT-EOF"]));
             (facts.keys, self.stage) = (facts.keys_total, Stage::Streaming);
             self.snapshot_bytes = facts.bytes;
             (self.confirmed_bytes, self.asked_bytes) = (facts.bytes, facts.bytes);
         }
         env.clients.list_for_writing(token);
+        Ok(())
     }
 
     fn send_changes(&mut self, facts: &mut Facts, env: &mut Env<'_>) {

@@ -47,3 +47,51 @@ fn without_members_setslot_succeeds_beside_a_lagging_replica() {
         assert!(reply.to_string().starts_with("-NOREPLICAS"), "{reply}");
     });
 }
+
+/// Returns a cluster whose node 0 needs minutes for a migration.
+fn with_slow_migration(seed: u64) -> Scenario {
+    let directives = format!("{QUORUM}\nappendonly no\ncluster-slot-migration-max-bandwidth 1kb");
+    let scenario = Scenario::formed(seed, SHARDS, 1, &directives);
+    scenario.order(0, &format!("DEBUG POPULATE 30 {{{TAG}}}large 10000"));
+    scenario.order_migration();
+    scenario.wait_for_state(0, "snapshotting");
+    scenario
+}
+
+fn empty_replica(scenario: &Scenario) {
+    scenario.stop(SHARDS, Crash::Kill);
+    scenario.restore_data_files(SHARDS, Volume::default());
+    scenario.start(SHARDS);
+}
+
+#[test]
+fn no_snapshot_waits_for_a_slow_migration() {
+    for_each_seed(0..3, |seed| {
+        let scenario = with_slow_migration(seed);
+        let snapshots = || scenario.call(0, "INFO stats").field("total_forks").to_owned();
+        let before = snapshots();
+        match seed % 3 {
+            0 => empty_replica(&scenario),
+            1 => scenario.order(0, "BGSAVE SCHEDULE"),
+            _ => scenario.order(0, "CONFIG SET appendonly yes"),
+        }
+        scenario.run_until("the next snapshot", 3 * TIMEOUT, || snapshots() != before);
+        scenario.wait_for_write();
+        assert_eq!(scenario.migration_field(0, "state"), "snapshotting");
+        scenario.order(0, "CONFIG SET cluster-slot-migration-max-bandwidth 0");
+        scenario.wait_for_state(0, "success");
+        let keys: String = (0..30).map(|number| format!(" {{{TAG}}}large:{number}")).collect();
+        assert_eq!(scenario.call(1, &format!("EXISTS{keys}")).to_string(), "30");
+    });
+}
+
+#[test]
+fn with_a_full_disk_a_slow_migration_gives_way_to_a_replica() {
+    for_each_seed(0..1, |seed| {
+        let scenario = with_slow_migration(seed);
+        simulated::host(0, |host| host.disk.capacity = Some(host.disk.used_bytes() + 20_000));
+        empty_replica(&scenario);
+        scenario.wait_for_write();
+        assert_eq!(scenario.migration_field(0, "state"), "failed");
+    });
+}
