@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::io::budget::Slice;
 use crate::io::clock::Stopwatch;
 use crate::io::descriptors::shell_word;
+use crate::io::disk::space::is_full;
 use crate::io::disk::{File, Mode, disk, lost};
 use crate::log::Position;
 use crate::rdb::Unsupported;
@@ -329,7 +330,7 @@ impl Load {
         let is_corrupt = !is_torn && mistake != Mistake::OpenTransaction;
         let max_bytes = config.aof_load_corrupt_tail_max_size;
         if is_corrupt && is_last && !part.is_base && part.bytes.saturating_sub(at) <= max_bytes {
-            return cut(part, whole, "aof-load-corrupt-tail-max-size", config);
+            return cut(part, damage, "aof-load-corrupt-tail-max-size", config);
         }
         if (mistake, at) == (Mistake::Start, 0) && !is_in_lost_block {
             return Err(self.unknown_format());
@@ -361,7 +362,7 @@ impl Load {
         if mistake == Mistake::OpenTransaction {
             log::warn!("Revert incomplete MULTI/EXEC transaction in AOF file {name}");
         }
-        cut(part, whole, "aof-load-truncated", config)
+        cut(part, damage, "aof-load-truncated", config)
     }
 
     /// The error for a part that begins neither with a snapshot nor with a command.
@@ -387,14 +388,20 @@ fn is_in_lost_block(path: &Path, at: u64) -> io::Result<bool> {
     Ok(!rest.is_empty() && rest.iter().all(|&byte| byte == 0))
 }
 
-/// Moves the end of an increment, from the byte `at` on, to a `.lost` file, as `directive` allows.
-fn cut(part: &PartFile, at: u64, directive: &str, config: &Config) -> io::Result<()> {
+/// Moves the damaged end of an increment to a `.lost` file, as `directive` allows. On a full volume,
+/// the end is dropped, unless commands follow the damage.
+fn cut(part: &PartFile, damage: Damage, directive: &str, config: &Config) -> io::Result<()> {
     assert!(!part.is_base, "a base is never cut");
     // The copy may need the space of these files.
     remove_leftovers(config);
-    let name = &part.name;
-    let copy = lost::copy_end(&part.path, at).map_err(|error| end_not_kept(part, at, &error))?;
-    log::warn!("The damaged end of {name} is copied to {}", copy.display());
+    let (name, at) = (&part.name, damage.whole);
+    match lost::copy_end(&part.path, at) {
+        Ok(copy) => log::warn!("The damaged end of {name} is copied to {}", copy.display()),
+        Err(error) if is_full(&error) && !damage.has_later_command => {
+            log::warn!("The volume has no room for a copy of the damaged end of {name}");
+        }
+        Err(error) => return Err(end_not_kept(part, at, &error)),
+    }
     log::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
     log::warn!("!!! Truncating the AOF {name} at offset {at} !!!");
     truncate(&part.path, at).map_err(|error| {

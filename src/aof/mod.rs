@@ -15,9 +15,9 @@
 //! MISCONF until a rewrite has succeeded. Writes also get this error while the disk is full, and
 //! while a disk operation hangs for 30 seconds or more.
 //!
-//! A restart finds no change until the first base is installed. With `appendfsync always` or
-//! `min-replicas-to-ack`, the replies of a primary wait for this base, and writes get MISCONF if
-//! the base cannot be written. A replica confirms nothing meanwhile ([`Aof::kept_offset`]).
+//! A restart finds no change until the first base is installed. `FirstBase` says when the replies
+//! of a primary wait for this base. Writes then get MISCONF if the base cannot be written, and a
+//! replica confirms nothing meanwhile ([`Aof::kept_offset`]).
 //!
 //! Invariants:
 //! - A part is on the disk before the manifest names it, and an increment is synced before the next
@@ -71,6 +71,7 @@ use crate::base::limits::LOG_BEHIND_BYTES_MAX;
 use crate::cluster::Cluster;
 use crate::config::{AppendFsync, Config};
 use crate::io::clock::{Now, Stopwatch};
+use crate::io::disk::space::is_full;
 use crate::io::net::Waker;
 use crate::io::reclaimer::Reclaimer;
 use crate::io::worker::block_until;
@@ -151,6 +152,19 @@ pub enum Status {
     On,
 }
 
+/// Why the files need a first base. With `appendfsync always`, replies wait for it in each case.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum FirstBase {
+    /// CONFIG SET has switched the file on. The memory has been enough so far, and stays enough
+    /// until the base is installed.
+    Introduced,
+    /// The keys were replaced. With `min-replicas-to-ack`, the other nodes rely on the file.
+    #[default]
+    Renewed,
+    /// The start could not write the files. No write may go on without them.
+    Overdue,
+}
+
 /// Workers that were switched off before they had written the changes for which replies wait. They
 /// can outlast [`State::Off`], because the file may be switched on again.
 struct Closing {
@@ -173,6 +187,7 @@ pub struct Aof {
     is_behind: bool,
     /// Whether replies wait for the first base ([`Aof::configure_waiting`]).
     awaits_base: bool,
+    first_base: FirstBase,
     base_bytes: u64,
     delayed_syncs: u64,
 }
@@ -263,6 +278,12 @@ impl Aof {
     pub fn kept_offset(&self, config: &Config, now_ms: u64) -> u64 {
         match &self.state {
             State::On(appender) => appender.safe_offset(now_ms),
+            _ if self.first_base == FirstBase::Introduced
+                && config.appendfsync != AppendFsync::Always
+                && self.is_writing() =>
+            {
+                self.safe_offset(now_ms).unwrap_or(u64::MAX)
+            }
             // A restart would not find the data.
             _ if config.appendonly => 0,
             _ => u64::MAX,
@@ -378,9 +399,21 @@ impl Aof {
         self.open(AofFiles::open(env.config)?, Checksum::default(), env)
     }
 
+    /// Like [`Aof::open_files`]. On a full volume, the node serves reads until a rewrite succeeds.
+    fn open(&mut self, files: AofFiles, checksum: Checksum, env: &mut Env<'_>) -> io::Result<()> {
+        let Err(error) = self.open_files(files, checksum, env) else { return Ok(()) };
+        if !is_full(&error) || !self.switch_on(env) {
+            return Err(error);
+        }
+        log::warn!("{error}. Writes are refused until the volume has room for the AOF.");
+        self.first_base = FirstBase::Overdue;
+        self.appender_mut().into_iter().for_each(|appender| appender.has_failed_base = true);
+        Ok(())
+    }
+
     /// Creates missing parts, and starts to write to the last increment. `checksum` covers the
     /// existing parts.
-    fn open(
+    fn open_files(
         &mut self,
         mut files: AofFiles,
         mut checksum: Checksum,
@@ -415,6 +448,8 @@ impl Aof {
     pub fn apply_appendonly(&mut self, env: &mut Env<'_>) -> bool {
         if !env.config.appendonly {
             self.switch_off(env);
+        } else if !self.is_writing() {
+            self.first_base = FirstBase::Introduced;
         }
         let is_applied = !env.config.appendonly || self.resume(env);
         if !is_applied {
@@ -433,8 +468,13 @@ impl Aof {
     /// configuration has changed. The clients of a replica do not wait, because they only read. But
     /// a former primary may still hold replies to writes.
     pub fn configure_waiting(&mut self, config: &Config, has_promise: bool, is_replica: bool) {
+        let is_relied_on = match self.first_base {
+            FirstBase::Introduced => false,
+            FirstBase::Renewed => has_promise,
+            FirstBase::Overdue => true,
+        };
         self.awaits_base = self.status() == Status::WaitsForBase
-            && (config.appendfsync == AppendFsync::Always || has_promise)
+            && (config.appendfsync == AppendFsync::Always || is_relied_on)
             && (!is_replica || self.awaits_base);
     }
 

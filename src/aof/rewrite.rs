@@ -7,7 +7,7 @@ use std::io;
 use super::files::AofFiles;
 use super::manifest::BaseFormat;
 use super::writer::{Event, NewBase};
-use super::{Aof, Env, State, Status, lease};
+use super::{Aof, Env, FirstBase, State, Status, lease};
 use crate::config::Config;
 use crate::io::disk::{File, disk};
 use crate::io::worker::{Handle, Step, Thread, block_until};
@@ -212,10 +212,11 @@ impl Aof {
             return self.install_base(base, started_s, env);
         }
         env.reclaimer.remove_file(base.path);
-        if base.outcome == Outcome::Failed {
+        let is_broken = matches!(base.outcome, Outcome::Failed(_));
+        if is_broken {
             log::warn!("Background AOF rewrite terminated with error");
         }
-        let has_failed = base.outcome == Outcome::Failed || lacks_increment;
+        let has_failed = is_broken || lacks_increment;
         self.end_rewrite(has_failed.then_some(false), env);
         // Retry at once. Otherwise, polling clients could think that the first base is done.
         if !has_failed && is_serving && self.status() == Status::WaitsForBase {
@@ -281,6 +282,7 @@ impl Aof {
             state => state,
         };
         self.base_bytes = self.current_bytes();
+        self.first_base = FirstBase::default();
         log::info!("Background AOF rewrite finished successfully");
         self.end_rewrite(Some(true), env);
     }

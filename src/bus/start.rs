@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::core::Core;
 use crate::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
+use crate::io::disk::space::is_full;
 use crate::io::net::{Listener, Registry};
 
 /// The state from the node's last run.
@@ -71,13 +72,14 @@ impl SavedState {
         }
         let cluster = Cluster::new(settings, rng, now_ms);
         log::info!("No cluster configuration found, I'm {}", cluster.me().id);
-        self.file.save(&cluster.to_nodes_conf(), true).map_err(|error| {
-            let words = strerror(&error);
-            io::Error::new(
-                error.kind(),
-                format!("Fatal: can't update cluster config file: {words}"),
-            )
-        })?;
-        Ok(cluster)
+        match self.file.save(&cluster.to_nodes_conf(), true) {
+            // On a full volume, the node tries again like a running node.
+            Err(error) if !is_full(&error) => {
+                let words =
+                    format!("Fatal: can't update cluster config file: {}", strerror(&error));
+                Err(io::Error::new(error.kind(), words))
+            }
+            _ => Ok(cluster),
+        }
     }
 }

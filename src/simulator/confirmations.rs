@@ -155,3 +155,44 @@ fn a_failed_save_that_stops_writes_is_repeated_without_changes() {
     simulated::host(PRIMARY, |host| host.disk.repair());
     simulation.run_until("a later save succeeds", ms(10_000), || !is_refused());
 }
+
+#[test]
+fn switching_the_file_on_stops_no_writes() {
+    let simulation = pair(1, Suspended::Nothing);
+    simulation.call(REPLICA, "CONFIG SET appendonly no");
+    simulation.run_for(ms(200));
+    for node in [PRIMARY, REPLICA] {
+        simulated::suspend(node, Suspended::Workers);
+        simulation.call(node, "CONFIG SET appendonly yes");
+        assert_eq!(Write::begin(PRIMARY).reply_within(&simulation, 100), "OK");
+    }
+    simulated::suspend(REPLICA, Suspended::Nothing);
+    simulation.run_for(ms(500));
+    assert_survives(&simulation, REPLICA, Crash::Kill);
+}
+
+/// With odd seeds, the start must create the file. With even ones, it must cut half a command off.
+#[test]
+fn a_node_starts_on_a_full_volume() {
+    for_each_seed(0..2, |seed| {
+        let simulation = single(seed, ["appendonly yes", "save 900 1"][seed as usize % 2]);
+        simulation.call(PRIMARY, "SET kept 1");
+        simulation.call(PRIMARY, "SAVE");
+        simulated::host(PRIMARY, |host| host.disk.capacity = Some(host.disk.used_bytes() + 10));
+        Write::begin(PRIMARY);
+        simulation.run_for(ms(200));
+        simulated::crash(PRIMARY, Crash::Kill);
+        simulation.run_until("the end of the process", ms(1000), || simulation.has_ended(PRIMARY));
+        simulation.configure(PRIMARY, "appendonly yes");
+        simulation.start_and_load(PRIMARY);
+        let write = Write::begin(PRIMARY);
+        simulation.run_for(ms(2000));
+        assert_ne!(write.0.borrow().as_deref(), Some("OK"));
+        assert_eq!(simulation.call(PRIMARY, "GET kept").to_string(), "1");
+        simulated::host(PRIMARY, |host| host.disk.repair());
+        let is_accepted = || !simulation.call(PRIMARY, "SET key value").is_error();
+        simulation.run_until("the file has room", ms(10_000), is_accepted);
+        assert_survives(&simulation, PRIMARY, Crash::Kill);
+        assert_eq!(simulation.call(PRIMARY, "GET kept").to_string(), "1");
+    });
+}

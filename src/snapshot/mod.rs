@@ -134,8 +134,8 @@ pub enum Outcome {
         crc32c: u32,
     },
     Cancelled,
-    /// The server log has the reason.
-    Failed,
+    /// The server log has the details.
+    Failed(io::ErrorKind),
 }
 
 /// A snapshot whose worker has ended.
@@ -517,7 +517,7 @@ impl Snapshots {
                 log::info!("Background saving terminated with success");
             }
             (_, Outcome::Cancelled) => log::warn!("Background saving was cancelled"),
-            (_, Outcome::Failed) => {
+            (_, Outcome::Failed(_)) => {
                 figures.has_failed = true;
                 figures.consecutive_failures += 1;
                 log::warn!("Background saving error");
@@ -566,7 +566,10 @@ impl Snapshots {
         let paths = self.next_paths(Purpose::Base, env.config);
         match self.write_now(Purpose::Base, paths, None, None, env)? {
             Ended { outcome: Outcome::Complete { crc32c }, path, .. } => Ok((path, crc32c)),
-            _ => Err(io::Error::other("Can't write the AOF base file")),
+            Ended { outcome: Outcome::Failed(kind), .. } => {
+                Err(io::Error::new(kind, "Can't write the AOF base file"))
+            }
+            Ended { outcome: Outcome::Cancelled, .. } => unreachable!("the job has no stop"),
         }
     }
 
@@ -689,7 +692,7 @@ mod tests {
         bench.start(Purpose::Save);
         assert_eq!(bench.due(10_000, 2000), None, "a snapshot is being written");
         bench.snapshots.fail();
-        assert_eq!(bench.wait(), Outcome::Failed);
+        assert!(matches!(bench.wait(), Outcome::Failed(_)));
         assert!(bench.snapshots.refuses_writes(&bench.config));
         assert_eq!(bench.due(10_000, 2005), None);
         assert_eq!(bench.due(10_000, 2006), Some((300, 100)));

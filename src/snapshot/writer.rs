@@ -286,7 +286,7 @@ impl Job {
         };
         let outcome = result.unwrap_or_else(|failure| {
             log_failure(&failure, &paths);
-            Outcome::Failed
+            Outcome::Failed(failure.error.kind())
         });
         if !matches!(outcome, Outcome::Complete { .. }) {
             keyspace.cancel_snapshot();

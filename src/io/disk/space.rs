@@ -13,6 +13,11 @@ const RESERVE_DIVISOR: u64 = 8;
 /// This much free space is enough for a file of any size.
 const RESERVE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
+/// Whether an operation has failed only for lack of space.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
 /// The space of one growing file.
 #[derive(Default)]
 pub struct Space {
