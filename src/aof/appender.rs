@@ -132,12 +132,17 @@ impl Appender {
 
     /// The offset of the log up to which changes are safe, so that replies may be sent.
     pub fn safe_offset(&self, now_ms: u64) -> u64 {
+        match self.policy == AppendFsync::Always || self.is_late(now_ms) {
+            true => self.writer.synced(),
+            false => self.written_offset(),
+        }
+    }
+
+    /// The offset of the log up to which changes outlive the process.
+    pub fn written_offset(&self) -> u64 {
         // Read in this order, `written` never counts bytes that were dropped from a lost file.
         let (written, is_lost) = (self.writer.written(), self.writer.is_lost());
         // `synced` stands still until a lost file is repaired.
-        match is_lost || self.policy == AppendFsync::Always || self.is_late(now_ms) {
-            true => self.writer.synced(),
-            false => written,
-        }
+        if is_lost { self.writer.synced() } else { written }
     }
 }

@@ -388,7 +388,7 @@ fn is_in_lost_block(path: &Path, at: u64) -> io::Result<bool> {
     Ok(!rest.is_empty() && rest.iter().all(|&byte| byte == 0))
 }
 
-/// Moves the damaged end of an increment to a `.lost` file, as `directive` allows. On a full volume,
+/// Moves the damaged end of an increment to a `.lost` file, as `directive` allows. On a full disk,
 /// the end is dropped, unless commands follow the damage.
 fn cut(part: &PartFile, damage: Damage, directive: &str, config: &Config) -> io::Result<()> {
     assert!(!part.is_base, "a base is never cut");

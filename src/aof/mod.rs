@@ -65,7 +65,7 @@ pub use self::load::{Load, LoadedFiles, Next, Reload, Replayed};
 use self::manifest::BaseFormat;
 use self::rewrite::Rewrite;
 pub use self::rewrite::Rewrites;
-pub use self::writer::WriteError;
+pub use self::writer::{Increment, WriteError};
 use self::writer::{STALL_SECONDS, Start};
 use crate::base::limits::LOG_BEHIND_BYTES_MAX;
 use crate::cluster::Cluster;
@@ -136,10 +136,11 @@ enum State {
     WaitsForBase(Box<Appender>),
     On(Box<Appender>),
     /// The workers have ended while the loop waited. The fields keep the last answers of
-    /// [`Aof::status`] and [`Aof::safe_offset`].
+    /// [`Aof::status`], [`Aof::safe_offset`] and [`Aof::last_increment`].
     Finished {
         status: Status,
         safe_offset: Option<u64>,
+        increment: Option<Increment>,
     },
 }
 
@@ -300,6 +301,21 @@ impl Aof {
     pub fn synced_offset(&self) -> Option<u64> {
         let State::On(appender) = &self.state else { return None };
         Some(appender.writer.synced())
+    }
+
+    /// The offset of the log up to which a complete file outlives the process.
+    pub fn written_offset(&self) -> Option<u64> {
+        let State::On(appender) = &self.state else { return None };
+        Some(appender.written_offset())
+    }
+
+    /// The last part, if the files are complete and have no error.
+    pub fn last_increment(&self) -> Option<Increment> {
+        match &self.state {
+            State::On(appender) => appender.writer.increment(),
+            State::Finished { increment, .. } => *increment,
+            State::Off | State::Loading { .. } | State::WaitsForBase(_) => None,
+        }
     }
 
     /// The offset from which the log must keep its bytes for the file.
@@ -536,7 +552,10 @@ impl Aof {
                 let is_safe = appender.writer.finish() && !self.awaits_base;
                 let safe_offset = if is_safe { u64::MAX } else { 0 };
                 let safe_offset = holds_replies.then_some(safe_offset);
-                (self.state, self.error) = (State::Finished { status, safe_offset }, None);
+                let increment =
+                    if status == Status::On { appender.writer.increment() } else { None };
+                (self.state, self.error) =
+                    (State::Finished { status, safe_offset, increment }, None);
                 env.follow_log(false);
             }
             state => {

@@ -13,6 +13,7 @@ use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::core::Core;
 use crate::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
+use crate::durability::Voucher;
 use crate::io::disk::space::is_full;
 use crate::io::net::{Listener, Registry};
 
@@ -44,6 +45,7 @@ impl SavedState {
         let settings = autopilot_settings(&core.config);
         let autopilot = Autopilot::start(&cluster, settings, Rng::seeded(core.rng.next_u64()));
         let autopilot = autopilot.map_err(|error| self.corrupted(error))?;
+        core.voucher = Voucher::open(&core.config)?;
         core.join_cluster(cluster, autopilot, ports);
         Ok(Box::new(Bus::new(registry, bound, self.file)?))
     }

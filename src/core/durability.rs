@@ -2,10 +2,11 @@
 
 use super::Core;
 use crate::clients::Clients;
-use crate::cluster::{LogProgress, NodeFlags, Obstacle, Writes};
+use crate::cluster::{LogProgress, NodeFlags, NodeId, Obstacle, Writes};
 use crate::config::AppendFsync;
-use crate::durability::{Durability, Quorum};
+use crate::durability::{Cover, Durability, Loaded, Quorum};
 use crate::io::clock;
+use crate::io::net::Waker;
 
 /// Borrows only the fields of a [`Quorum`], so that the caller may change the other fields.
 macro_rules! quorum {
@@ -70,7 +71,7 @@ impl Core {
         if self.clients.pause().mode().is_some() || self.copied().is_loading || self.lacks_data() {
             return Writes::Paused;
         }
-        let kept = self.aof.kept_offset(&self.config, self.now.ms());
+        let kept = self.confirmable_offset();
         let (awaited, progress) = match self.is_replica() {
             true => (Some(self.log.end()).filter(|&end| end > kept), kept),
             false => (self.durability.next_commit_offset(), self.durability.committed_turn()),
@@ -94,10 +95,66 @@ impl Core {
         }
     }
 
+    /// The offset up to which this node has the log as safely as its settings and its voucher say.
+    pub fn confirmable_offset(&self) -> u64 {
+        self.aof.kept_offset(&self.config, self.now.ms()).min(self.voucher.limit(&self.aof))
+    }
+
+    /// This node, if it is a member whose data is exactly a log of its shard. A load ends without
+    /// a history if the files are not as the node has written them.
+    fn member_with_log(&self) -> Option<NodeId> {
+        let cluster = self.cluster.as_deref().filter(|it| it.role.has_members())?;
+        let has_mark = cluster.role.shard().position()?.term.is_some();
+        (has_mark && self.replication.has_history(&self.log)).then_some(cluster.me().id)
+    }
+
+    fn vouching_member(&self) -> Option<NodeId> {
+        let node = self.member_with_log()?;
+        self.cluster.as_ref()?.role.shard().may_vouch().then_some(node)
+    }
+
+    fn cover_of_aof(&self) -> Option<Cover> {
+        Cover::of_aof(self.vouching_member()?, &self.aof)
+    }
+
+    /// Call this after the load at the start, when the cluster knows the position of the data.
+    pub fn redeem_voucher(&mut self, loaded: Loaded) {
+        let is_covered = self.member_with_log().is_some_and(|node| match loaded {
+            Loaded::Snapshot => self.voucher.covers_snapshot(node, &self.config, self.log.end()),
+            Loaded::Aof => self.voucher.covers_aof(node, &self.aof),
+        });
+        if is_covered && let Some(cluster) = &mut self.cluster {
+            log::info!("The files have all writes that this member has confirmed.");
+            cluster.role.restore(self.voucher.started_ms(), &cluster.settings);
+        }
+    }
+
+    /// Lets the voucher follow the append-only file. Call this once per turn.
+    #[inline]
+    pub fn poll_voucher(&mut self, waker: &Waker) {
+        // A load still needs the old voucher, and an exit must keep the final one.
+        if self.cluster.is_some() && !self.is_loading() && self.lifecycle.is_serving() {
+            self.voucher.poll(self.cover_of_aof(), &self.aof, self.log.end(), waker);
+        }
+    }
+
+    /// Call this right after the last save of a run.
+    pub fn vouch_for_snapshot(&mut self) {
+        if !self.config.appendonly
+            && let Some(node) = self.vouching_member()
+        {
+            self.voucher.finish(Cover::of_snapshot(node, &self.config, self.log.end()));
+        }
+    }
+
+    /// Call this at the end of a run, after the append-only file is finished.
+    pub fn finish_voucher(&mut self) {
+        self.voucher.finish(self.cover_of_aof());
+    }
+
     /// Tells the shard protocol how much of the log each member has.
     fn commit_in_shard(&mut self) {
-        let (now_ms, copied) = (self.now.ms(), self.copied());
-        let own = self.aof.kept_offset(&self.config, now_ms).min(self.log.end());
+        let (own, copied) = (self.confirmable_offset().min(self.log.end()), self.copied());
         let replicas = self.replication.sessions().iter().filter_map(|session| {
             Some((session.options().node?, session.options().term?, session.confirmed()))
         });

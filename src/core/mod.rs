@@ -31,7 +31,7 @@ use crate::base::rng::{self, Rng};
 use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::config::Config;
-use crate::durability::Durability;
+use crate::durability::{Durability, Voucher};
 use crate::io::clock::LapClock;
 use crate::io::net::Connector;
 use crate::io::reclaimer::Reclaimer;
@@ -66,6 +66,7 @@ pub struct Core {
     pub snapshots: Snapshots,
     pub aof: Aof,
     pub durability: Durability,
+    pub voucher: Voucher,
     /// The log: the stream of all changes, as commands. Replicas and the append-only file read it.
     pub log: Log,
     /// Frees values and files in the background.
@@ -173,6 +174,7 @@ impl Core {
             migration: Migration::default(),
             now,
             aof: Aof::default(),
+            voucher: Voucher::default(),
             durability: Durability::new(),
             log: Log::default(),
             replication: Replication::default(),

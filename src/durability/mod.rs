@@ -29,13 +29,15 @@
 //! - A key counts as changed only until its turn is committed.
 //!
 //! This file notes what a reply reveals. `release` ends the waits, and `quorum` counts replicas.
-//! `readiness` decides about requests that arrive while a shard cannot commit.
+//! `readiness` decides about requests that arrive while a shard cannot commit. `voucher` tells
+//! the next run of a member whether its files have all confirmed writes.
 
 mod changed_keys;
 mod due_keys;
 mod quorum;
 mod readiness;
 mod release;
+mod voucher;
 
 use std::collections::VecDeque;
 
@@ -45,6 +47,7 @@ pub use self::quorum::Quorum;
 pub use self::readiness::Readiness;
 pub use self::readiness::{NOT_SERVING_READS, NOT_SERVING_WRITES};
 pub use self::release::{NOT_IN_FILE, UNCOMMITTED, is_uncommitted};
+pub use self::voucher::{Cover, Loaded, Voucher};
 use crate::clients::Client;
 use crate::keyspace::Key;
 use crate::log::Log;

@@ -14,6 +14,7 @@ use crate::clients::{Client, ClientId};
 use crate::core::{Core, Lifecycle};
 use crate::dispatch::execute::{self, Request};
 use crate::dispatch::foreign;
+use crate::durability::Loaded;
 use crate::io::budget::Slice;
 use crate::keyspace::Free;
 use crate::resp::Error;
@@ -199,7 +200,7 @@ impl EventLoop {
                 core.continue_history(position, loaded.selected_db);
             }
             self.with_aof(core, |aof, env| aof.end_load(loaded, env))?;
-            self.on_loaded(core);
+            self.on_loaded(core, Loaded::Aof);
             return Ok(());
         };
         if old_position.is_some() && old_position != loaded.position {

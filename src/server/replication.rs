@@ -21,6 +21,7 @@ impl EventLoop {
         call: impl FnOnce(&mut Replication, &mut Env<'_>) -> R,
     ) -> R {
         let mut env = Env {
+            aof_kept: core.confirmable_offset(),
             config: &core.config,
             now: core.now,
             log: &mut core.log,
@@ -31,7 +32,6 @@ impl EventLoop {
             stats: &mut core.stats,
             pause: core.clients.pause(),
             aof_synced: core.aof.synced_offset(),
-            aof_kept: core.aof.kept_offset(&core.config, core.now.ms()),
             port: core.ports.client,
             tls_port: core.ports.tls,
             connector: &core.connector,

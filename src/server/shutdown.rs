@@ -162,6 +162,7 @@ impl EventLoop {
     pub(super) fn finish(&mut self, core: &mut Core) {
         self.finish_aof(core);
         self.flush_pending(core);
+        core.finish_voucher();
         self.listeners.take();
         self.http.stop();
         log::warn!("Redis is now ready to exit, bye bye...");
@@ -184,11 +185,11 @@ impl EventLoop {
             return true;
         }
         log::info!("Saving the final RDB snapshot before exiting.");
-        let Some(stop) = self.signals().map(Signals::begin_last_save) else {
-            return save(core, None);
-        };
-        let saved = save(core, Some(&stop));
-        if !saved && stop.load(Ordering::Relaxed) {
+        let stop = self.signals().map(Signals::begin_last_save);
+        let saved = save(core, stop.as_deref());
+        if saved {
+            core.vouch_for_snapshot();
+        } else if stop.is_some_and(|stop| stop.load(Ordering::Relaxed)) {
             log::warn!("You insist... exiting now.");
             std::process::exit(1);
         }

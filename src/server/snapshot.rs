@@ -9,6 +9,7 @@ use crate::aof::Aof;
 use crate::clients::ClientId;
 use crate::core::Core;
 use crate::core::tasks::Reload;
+use crate::durability::Loaded;
 use crate::keyspace::Free;
 use crate::replication::Replication;
 use crate::resp::Error;
@@ -119,16 +120,17 @@ impl EventLoop {
         if core.config.appendonly {
             self.with_aof(core, Aof::create)?;
         }
-        self.on_loaded(core);
+        self.on_loaded(core, Loaded::Snapshot);
         Ok(())
     }
 
     /// Runs after the load: tells the cluster which slots have keys, connects to the primary, and
     /// begins to serve clients.
-    pub(super) fn on_loaded(&mut self, core: &mut Core) {
+    pub(super) fn on_loaded(&mut self, core: &mut Core, loaded: Loaded) {
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.on_loaded(env);
         }
+        core.redeem_voucher(loaded);
         core.update_gates();
         core.distrust_data();
         self.replicate(core, Replication::connect);

@@ -43,6 +43,7 @@ impl EventLoop {
         self.unless_busy(core, Self::poll_load).transpose()?;
         self.unless_busy(core, Self::poll_aof_load).transpose()?;
         self.unless_busy(core, Self::poll_aof);
+        self.unless_busy(core, |it, core| core.poll_voucher(&it.waker));
         self.always(core, Self::release_held);
         self.unless_busy(core, Self::poll_primary_link);
         // During a busy script, the gates refuse all commands that use keys or functions.

@@ -300,6 +300,7 @@ impl Nodes {
         simulated::host(node, |host| {
             let old = std::mem::replace(&mut host.disk, backup.without_open_files());
             host.disk.repair();
+            host.disk.generation = host.disk.generation.max(old.generation) + 1;
             old.read(NODES_CONF).into_iter().for_each(|text| host.disk.write(NODES_CONF, text));
         });
     }

@@ -10,7 +10,7 @@ use crate::aof::lease::Lease;
 use crate::aof::synced_length;
 use crate::config::AppendFsync;
 use crate::io::clock::Stopwatch;
-use crate::io::disk::File;
+use crate::io::disk::{File, Origin};
 use crate::io::worker::{Step, Worker};
 
 /// The time between two syncs with `appendfsync everysec`.
@@ -21,6 +21,8 @@ pub struct SyncState {
     pub policy: AppendFsync,
     /// The current increment.
     pub file: Option<Arc<File>>,
+    /// The origin of `file`.
+    pub origin: Option<Origin>,
     /// The offset of the log up to which bytes were written.
     pub written: u64,
     /// The length of `file` at the offset `written`.
@@ -44,6 +46,7 @@ impl SyncState {
     pub fn new(policy: AppendFsync, file: Option<Arc<File>>, offset: u64, length: u64) -> Self {
         SyncState {
             policy,
+            origin: file.as_ref().and_then(|file| file.origin()),
             file,
             written: offset,
             written_length: length,

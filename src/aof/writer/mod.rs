@@ -25,7 +25,7 @@ use super::manifest::BaseFormat;
 use crate::base::text::strerror;
 use crate::config::AppendFsync;
 use crate::io::clock::Stopwatch;
-use crate::io::disk::File;
+use crate::io::disk::{File, Origin};
 use crate::io::net::Waker;
 use crate::io::worker::{Handle, Thread, block_until};
 
@@ -140,6 +140,16 @@ impl fmt::Display for WriteError {
             WriteError::NoBase => f.write_str("The first rewrite has failed"),
         }
     }
+}
+
+/// The increment that gets the changes.
+#[derive(Clone, Copy, Debug)]
+pub struct Increment {
+    pub origin: Origin,
+    /// The length after the last complete write.
+    pub bytes: u64,
+    /// Whether changes count as safe only when they are on the disk.
+    pub is_synced: bool,
 }
 
 /// The handle to the workers. If it is dropped, they write and sync the rest in the background.
@@ -270,6 +280,14 @@ impl Writer {
         self.shared.progress.synced.load(Acquire)
     }
 
+    /// `None` while the files have an error.
+    pub fn increment(&self) -> Option<Increment> {
+        let sync = lock(&self.shared.sync);
+        let is_synced = sync.policy == AppendFsync::Always || sync.is_closed;
+        let increment = Increment { origin: sync.origin?, bytes: sync.written_length, is_synced };
+        self.error().is_none().then_some(increment)
+    }
+
     /// The number of bytes that wait in memory.
     pub fn unwritten_bytes(&self) -> u64 {
         self.shared.progress.unwritten_bytes.load(Relaxed)
@@ -314,7 +332,7 @@ impl Writer {
     }
 
     /// Blocks until the workers have ended. Returns whether everything is on the disk.
-    pub fn finish(self) -> bool {
+    pub fn finish(&self) -> bool {
         lock(&self.shared.sync).is_awaited = true;
         self.close();
         block_until(|| self.writing.is_done() && self.syncing.is_done());

@@ -300,8 +300,10 @@ impl WriteWorker {
         let synced = self.listed_file().map_or(Ok(()), |old| old.sync_data());
         self.checksum.begin_part();
         self.has_position = false;
+        let origin = file.as_ref().and_then(|file| file.origin());
         let old = std::mem::replace(&mut self.file, file.map(Arc::new));
         let mut sync = lock(&self.shared.sync);
+        sync.origin = origin;
         let lost = synced.err().map(|error| errno(&error)).or(sync.lost.take());
         sync.lost_before = lost.or(sync.lost_before);
         (sync.file, sync.written_length, sync.new_synced_length) = (self.file.clone(), 0, None);

@@ -391,8 +391,16 @@ impl Role {
         has_waited
     }
 
+    /// Call this if the loaded files have all that this member has confirmed. They count only after
+    /// a node timeout. So all members that run take part in the election, in case that the whole
+    /// volume is an old copy.
+    pub fn restore(&mut self, started_ms: u64, settings: &Settings) {
+        self.shard.restore(started_ms, settings.node_timeout_ms);
+    }
+
     /// The periodic work.
     pub(super) fn on_tick(&mut self, now_ms: u64, cx: &mut Context) {
+        self.shard.on_time(now_ms);
         if let Kind::Primary(primary) = &mut self.kind {
             primary.released.retain(|_, until_ms| now_ms < *until_ms);
         }

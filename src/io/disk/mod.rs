@@ -16,6 +16,8 @@ use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
 use std::ops::{Deref, Range};
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
+
 pub use replace::{ReplaceError, Replacement, Stage, Synced, overwrite};
 
 /// How a file is opened. A new file gets the permissions 0644, less the umask.
@@ -50,6 +52,25 @@ pub struct Metadata {
     pub links: u64,
     /// The bits of `chmod`.
     pub permissions: u32,
+}
+
+/// Tells a file from its copies on one volume, also after a reboot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileId {
+    /// A later file may get the same number.
+    pub inode: u64,
+    /// The creation in seconds and nanoseconds. Zeros if the file system does not keep it.
+    pub born: (i64, u32),
+}
+
+/// Which file is open, and through which mount.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Origin {
+    /// The same under each name of the file.
+    pub file: FileId,
+    /// Differs for each boot and each mount. So unsynced bytes are still there while this number
+    /// stays. `None` before Linux 6.8, which gives the number of a former mount to the next one.
+    pub mount: Option<u64>,
 }
 
 /// A request about a range of a file. A file system may ignore each of them.
@@ -126,6 +147,8 @@ pub trait OpenFile: Debug + Send + Sync {
     fn read_exact_at(&self, into: &mut [u8], offset: u64) -> io::Result<()>;
     /// Like `fstat(2)`.
     fn metadata(&self) -> io::Result<Metadata>;
+    /// `None` if the system does not tell.
+    fn origin(&self) -> Option<Origin>;
     /// Like `ftruncate(2)`.
     fn set_len(&self, bytes: u64) -> io::Result<()>;
     /// Like `fchmod(2)`.

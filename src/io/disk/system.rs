@@ -8,9 +8,9 @@ use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{FallocateFlags, XattrFlags};
+use rustix::fs::{AtFlags, FallocateFlags, StatxFlags, XattrFlags};
 
-use super::{Advice, Disk, File, Metadata, Mode, OpenFile};
+use super::{Advice, Disk, File, FileId, Metadata, Mode, OpenFile, Origin};
 use crate::io::{descriptors, tuning};
 
 pub struct SystemDisk;
@@ -73,6 +73,12 @@ fn convert(metadata: fs::Metadata) -> Metadata {
     }
 }
 
+/// A random number that the kernel chooses at each boot.
+fn boot_number() -> Option<u64> {
+    let uuid = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
+    u64::from_str_radix(uuid.replace('-', "").get(..16)?, 16).ok()
+}
+
 #[derive(Debug)]
 struct SystemFile(fs::File);
 
@@ -95,6 +101,18 @@ impl OpenFile for SystemFile {
 
     fn metadata(&self) -> io::Result<Metadata> {
         self.0.metadata().map(convert)
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        const MNT_ID_UNIQUE: StatxFlags = StatxFlags::from_bits_retain(0x4000);
+        let wanted = StatxFlags::INO | StatxFlags::BTIME | MNT_ID_UNIQUE;
+        let found = rustix::fs::statx(&self.0, "", AtFlags::EMPTY_PATH, wanted).ok()?;
+        let has = |flag| StatxFlags::from_bits_retain(found.stx_mask).contains(flag);
+        let time = found.stx_btime;
+        let born = if has(StatxFlags::BTIME) { (time.tv_sec, time.tv_nsec) } else { (0, 0) };
+        let boot = if has(MNT_ID_UNIQUE) { boot_number() } else { None };
+        let mount = boot.map(|boot| boot ^ found.stx_mnt_id);
+        Some(Origin { file: FileId { inode: found.stx_ino, born }, mount })
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {

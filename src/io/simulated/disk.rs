@@ -13,7 +13,7 @@ use rustix::io::Errno;
 
 use super::{HostId, with};
 use crate::base::rng::Rng;
-use crate::io::disk::{Advice, Disk, File, Metadata, Mode, OpenFile, parent};
+use crate::io::disk::{Advice, Disk, File, FileId, Metadata, Mode, OpenFile, Origin, parent};
 
 /// The directory that every disk has.
 pub const DATA: &str = "/data";
@@ -29,6 +29,9 @@ pub struct Volume {
     pub is_failing: bool,
     /// The bytes that were written early with [`Advice::FinishWriteback`].
     pub written_back_bytes: u64,
+    /// Stands for the creation time of all files. Copies of the files have a greater number.
+    pub generation: u32,
+    power_losses: u32,
     names: Names,
     synced_names: Names,
     /// The changes that lead from `synced_names` to `names`.
@@ -104,6 +107,8 @@ impl Default for Volume {
             capacity: None,
             is_failing: false,
             written_back_bytes: 0,
+            generation: 0,
+            power_losses: 0,
             synced_names: names.clone(),
             names,
             unsynced_names: Vec::new(),
@@ -150,6 +155,7 @@ impl Volume {
     }
 
     pub(super) fn lose_power(&mut self, rng: &mut Rng) {
+        self.power_losses += 1;
         let changes = std::mem::take(&mut self.unsynced_names);
         let (survivors, first) = (Survivors::random(rng), rng.below(changes.len() as u64 + 1));
         for (index, change) in (0..).zip(changes) {
@@ -441,6 +447,14 @@ impl OpenFile for SimulatedFile {
 
     fn metadata(&self) -> io::Result<Metadata> {
         Ok(look(|volume| volume.metadata(Entry::File(self.inode))))
+    }
+
+    fn origin(&self) -> Option<Origin> {
+        look(|volume| {
+            let file = FileId { inode: self.inode as u64, born: (0, volume.generation) };
+            let mount = (self.host as u64) << 32 | u64::from(volume.power_losses);
+            Some(Origin { file, mount: Some(mount) })
+        })
     }
 
     fn set_len(&self, bytes: u64) -> io::Result<()> {

@@ -1,5 +1,5 @@
 //! The part of a snapshot of slots that an export has taken and not sent. Usually the snapshot runs
-//! only as fast as the export sends. But a node writes one snapshot at a time. So the rest goes to a
+//! only as fast as the export sends. But a node writes one snapshot at a time. The rest goes to a
 //! temporary file if another snapshot must begin, such as that for a replica.
 
 use std::collections::VecDeque;

@@ -187,8 +187,8 @@ fn a_shard_goes_on_when_all_its_replicas_are_gone_for_good() {
     });
 }
 
-/// A replica has restarted, so the shard waits for the primary. With odd seeds, the other shards
-/// forget the primary first.
+/// A replica has lost its files, so the shard waits for the primary. With odd seeds, the other
+/// shards forget the primary first.
 #[test]
 fn a_shard_goes_on_when_its_primary_is_gone_for_good() {
     for_each_seed(0..2, |seed| {
@@ -198,6 +198,7 @@ fn a_shard_goes_on_when_its_primary_is_gone_for_good() {
         scenario.call(3, &forget);
         assert!(scenario.cluster(3, |it| it.role.shard().saved().departed.is_empty()));
         [0, 3].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
+        scenario.restore_data_files(3, Default::default());
         scenario.start_and_load(3);
         scenario.run_for(5 * TIMEOUT);
         assert!(!scenario.write("b"));

@@ -2,6 +2,7 @@
 //! shard has the nodes 0, 3 and 6, as far as they exist, and the keys with the tag `{b}`.
 
 mod expiry;
+mod files;
 mod libraries;
 
 use super::{PATIENCE, QUORUM, Scenario, TIMEOUT, slot_of};
