@@ -30,7 +30,7 @@ test "the page shows a node" ours {
         assert_match "* of 100 MB*" [text_of $page memory-note]
         assert_equal 1 [text_of $page clients]
         assert_match "*SET*" [text_of $page commands]
-        assert_match "*hidden*" [regexp -inline {<p id="trouble"[^>]*>} $page]
+        assert_match "*hidden*" [regexp -inline {<ul id="trouble"[^>]*>} $page]
         $client destroy
     } finally { stop_server $server }
 }
@@ -46,7 +46,7 @@ test "the page shows a cluster" ours {
         wait_for "the cluster" {[string match "*cluster_state:ok*" [$client CLUSTER INFO]]}
         set page [browse http://127.0.0.1:$port/]
         assert_match "*ok*1 primary*" [text_of $page ring]
-        assert_match "*:[dict get $server port] (this node)*16*slots*" [text_of $page shards]
+        assert_match "*:[dict get $server port] *16*slots*" [text_of $page shards]
         $client ACL SETUSER watcher on >secret +info
         $client CONFIG SET requirepass other
         set page [browse http://watcher:secret@127.0.0.1:$port/]
@@ -54,6 +54,21 @@ test "the page shows a cluster" ours {
         assert_match "*may not run cluster nodes*" [text_of $page cluster-note]
         $client destroy
     } finally { stop_server $server }
+}
+
+test "the page shows the keys and the troubles of other nodes" ours {
+    with_cluster 2 {} {
+        set ports [list [free_port] [free_port]]
+        foreach index {0 1} port $ports { [node $index] CONFIG SET http-port $port }
+        [node 1] SET "{a}<i>" value
+        [node 1] CLUSTER AUTOPILOT PAUSE
+        wait_for "the measurement" {[string match *<i>* [[node 0] CLUSTER AUTOPILOT NODES]]} 10000
+        set page [browse http://127.0.0.1:[lindex $ports 0]/]
+        assert_equal "needs attention" [text_of $page health]
+        assert_match "*has paused the autopilot*" [text_of $page trouble]
+        assert_match "*{a}&lt;i&gt;*:[[node 1] port]*" [text_of $page biggest]
+        assert_match "*href=\"http://127.0.0.1:[lindex $ports 1]/\"*" $page
+    }
 }
 
 test "the ring shows how far a migration has come" ours {
@@ -81,7 +96,7 @@ test "the page shows a failover group" ours {
         set page [browse http://127.0.0.1:$http_port/]
         assert_equal "Failover group jobs" [text_of $page cluster-title]
         assert_match "*The primary serves." [text_of $page cluster-note]
-        assert_match "*:$port (this node)*primary" [text_of $page shards]
+        assert_match "*:$port *primary*" [text_of $page shards]
     } finally { stop_server $server }
 }
 

@@ -3,6 +3,8 @@
 //!
 //! A message may be lost. The next survey then shows that the message has had no effect.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::founding::Acceptor;
@@ -10,6 +12,7 @@ use super::orders::Order;
 use super::report::{Question, Report};
 use super::status::{Event, News};
 use super::switches::Switches;
+use super::symptoms::Symptom;
 use crate::base::format;
 use crate::cluster::{Cluster, NodeId};
 
@@ -26,6 +29,8 @@ pub(super) enum Message {
     Events { events: Vec<Event> },
     /// Tells any node the switches, and tells the planner that there is work.
     Wake { switches: Switches },
+    /// All that the sender notices in itself. The sender repeats this unless the set is empty.
+    Symptoms { symptoms: BTreeSet<Symptom> },
     /// A replica asks its primary to commit a list of members without this replica.
     Release {},
 }

@@ -28,6 +28,9 @@
 //! | `switches.rs` | `Switches` | an operator's requests to the whole cluster |
 //! | `vacancy.rs` | | whether a shard needs this spare, for `/readyz` |
 //! | `status.rs` | `Timeline` | what people see |
+//! | `troubles.rs` | `Troubles` | the list of all that is wrong, with or without seeds |
+//! | `symptoms.rs` | `Symptoms` | a node tells all others what only it can notice |
+//! | `overview.rs` | `Overview` | the figures of all nodes, while somebody looks |
 
 mod balancing;
 mod checks;
@@ -38,14 +41,17 @@ mod leader;
 mod message;
 mod orders;
 mod outbox;
+mod overview;
 mod report;
 mod retries;
 mod seeds;
 mod status;
 mod survey;
 mod switches;
+mod symptoms;
 #[cfg(test)]
 mod tests;
+mod troubles;
 mod vacancy;
 mod view;
 
@@ -58,6 +64,7 @@ pub use self::leader::{foreign_primary, planner};
 use self::message::{Message, Stored};
 use self::orders::Orders;
 use self::outbox::Outbox;
+pub use self::overview::{Figures, Overview, TOP_KEYS, TopKey, TopKeys};
 pub use self::report::{Facts, Measured, Question};
 use self::report::{OpenSlots, Report};
 use self::retries::Retries;
@@ -66,6 +73,9 @@ pub use self::status::{Activity, Event, Status};
 pub use self::survey::VIEW_PATIENCE_MS;
 use self::survey::{Ended, Surveys};
 use self::switches::Switches;
+pub use self::symptoms::Symptom;
+use self::symptoms::Symptoms;
+pub use self::troubles::{Trouble, TroubleKind, Troubles};
 pub use self::view::Picture;
 use self::view::Received;
 use crate::base::format;
@@ -76,9 +86,16 @@ use crate::planner::{self, Step};
 
 /// The number of cron runs between two reminders for a planner without seeds.
 const WAKE_TICKS: u64 = 10;
+/// The shortest pause between two updates of the troubles, for each hundred nodes.
+const WATCH_MS: u64 = 50;
 /// How long the ID of a node that has left is banned. That node has a new ID, so the ban harms
 /// nobody. Without the ban, a node that was away would bring the old ID back, as a silent shard.
 const LEFT_BAN_S: u64 = 900;
+
+/// Returns `ms` for each hundred nodes. So the work per second does not grow with the cluster.
+fn scaled_ms(ms: u64, cluster: &Cluster) -> u64 {
+    ms * (1 + cluster.nodes().len() as u64 / 100)
+}
 
 /// The configuration of the autopilot. `cluster-seeds` is in [`crate::cluster::Settings`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -116,6 +133,11 @@ pub struct Autopilot {
     open_slots: OpenSlots,
     outbox: Outbox,
     timeline: Timeline,
+    symptoms: Symptoms,
+    troubles: Troubles,
+    /// When `troubles` was last derived.
+    watched_ms: u64,
+    overview: Overview,
     actions: Vec<Action>,
     /// The number of cron runs.
     ticks: u64,
@@ -141,6 +163,10 @@ impl Autopilot {
             open_slots: OpenSlots::default(),
             outbox: Outbox::default(),
             timeline: Timeline::default(),
+            symptoms: Symptoms::default(),
+            troubles: Troubles::default(),
+            watched_ms: 0,
+            overview: Overview::default(),
             actions: Vec::new(),
             ticks: 0,
             rng,
@@ -157,8 +183,18 @@ impl Autopilot {
         self.switches.is_paused()
     }
 
+    /// The warnings are the texts of all troubles.
     pub fn status(&self, cluster: &Cluster, now_ms: u64) -> Status {
-        self.timeline.current_status(cluster, self.switches, self.settings, now_ms)
+        let status = self.timeline.current_status(cluster, self.switches, self.settings, now_ms);
+        Status { warnings: self.troubles.iter().map(|it| it.text.clone()).collect(), ..status }
+    }
+
+    pub fn troubles(&self) -> &Troubles {
+        &self.troubles
+    }
+
+    pub fn overview(&self) -> &Overview {
+        &self.overview
     }
 
     /// The last events. The oldest event is first.
@@ -197,6 +233,11 @@ impl Autopilot {
         self.surveys.request_view(needs_usage, now_ms)
     }
 
+    /// Lets the next survey renew the [`Overview`].
+    pub fn request_overview(&mut self) {
+        self.overview.is_wanted = true;
+    }
+
     pub fn has_view(&self) -> bool {
         !self.surveys.is_wished()
     }
@@ -225,6 +266,7 @@ impl Autopilot {
         if cluster.settings.has_seeds() && !self.is_paused() {
             orders::forget_node_without_address(cluster, env.now_ms);
         }
+        self.overview.cron(cluster, env.now_ms);
         self.surveys.cron(env.now_ms);
         self.end_survey_if_over(cluster, env);
         if self.surveys.is_due(env.now_ms) {
@@ -237,6 +279,18 @@ impl Autopilot {
         if has_work && !cluster.settings.has_seeds() && self.ticks.is_multiple_of(WAKE_TICKS) {
             self.wake_planner(cluster);
         }
+    }
+
+    /// Updates the troubles. Call this every 100 milliseconds, even during a busy script. `own` has
+    /// the symptoms from the other subjects of this node.
+    pub fn watch(&mut self, own: Vec<Symptom>, cluster: &mut Cluster, now_ms: u64) {
+        if now_ms - self.watched_ms < scaled_ms(WATCH_MS, cluster) {
+            return;
+        }
+        self.watched_ms = now_ms;
+        let symptoms = self.symptoms.update(own, cluster, now_ms);
+        let status = self.timeline.current_status(cluster, self.switches, self.settings, now_ms);
+        self.troubles.update(symptoms, status, &mut self.timeline, cluster, now_ms);
     }
 
     /// Whether [`Autopilot::poll`] has work, so that the next turn must not wait for an event.
@@ -257,7 +311,7 @@ impl Autopilot {
         }
         if let Some(ended) = self.surveys.take_ended() {
             let has_work = self.plans(cluster, env.now_ms) && self.plan(ended, cluster, env);
-            self.surveys.schedule(has_work, cluster.nodes().len(), env.now_ms);
+            self.surveys.schedule(has_work, cluster, env.now_ms);
         }
         self.outbox.send_some(cluster, env.now_ms);
     }
@@ -317,12 +371,14 @@ impl Autopilot {
             Notice::StateSynced => self.joining.wake(),
             Notice::Reset => {
                 self.switches = Switches::default();
+                self.symptoms = Symptoms::default();
                 self.joining.reset();
             }
             Notice::HasLeft => {
                 let text = "This node has left the cluster, and can be stopped.";
                 self.timeline.note(text.into(), env.now_ms);
             }
+            Notice::ForcedCandidacy(epoch) => self.symptoms.on_forced_candidacy(epoch),
             Notice::Warning(text) => self.timeline.warn(text, env.now_ms),
         }
     }
@@ -330,7 +386,7 @@ impl Autopilot {
     fn on_message(&mut self, sender: Sender, message: Message, cluster: &mut Cluster, env: Env) {
         match message {
             Message::Ask { question, switches, news } => {
-                self.merge_switches(switches, cluster, env.now_ms);
+                self.merge_switches(switches, cluster);
                 if let Some(news) = news
                     && sender.id != cluster.me().id
                 {
@@ -339,7 +395,7 @@ impl Autopilot {
                 self.actions.push(Action::Report { to: sender.id, question });
             }
             Message::Report { nonce, switches, report } => {
-                self.merge_switches(switches, cluster, env.now_ms);
+                self.merge_switches(switches, cluster);
                 let received = Received { sender, report: *report };
                 if let Some(node) = cluster.nodes().find(&received.sender.id)
                     && !received.agrees(node, cluster)
@@ -353,8 +409,11 @@ impl Autopilot {
             Message::Order { nonce, order } => self.on_order(sender.id, nonce, order, cluster, env),
             Message::Events { events } => self.timeline.on_events(events, env.now_ms),
             Message::Wake { switches } => {
-                self.merge_switches(switches, cluster, env.now_ms);
+                self.merge_switches(switches, cluster);
                 self.surveys.wake(env.now_ms);
+            }
+            Message::Symptoms { symptoms } => {
+                self.symptoms.on_message(sender.id, symptoms, env.now_ms)
             }
             Message::Release {} => orders::release(sender.id, cluster, env),
         }
@@ -389,21 +448,19 @@ impl Autopilot {
     }
 
     fn announce_switches(&mut self, switches: Switches, cluster: &mut Cluster, env: Env) {
-        self.merge_switches(switches, cluster, env.now_ms);
+        self.merge_switches(switches, cluster);
         self.surveys.wake(env.now_ms);
         self.outbox.post_to_others(&Message::Wake { switches }, cluster);
     }
 
-    fn merge_switches(&mut self, other: Switches, cluster: &mut Cluster, now_ms: u64) {
+    fn merge_switches(&mut self, other: Switches, cluster: &mut Cluster) {
         let old = self.switches;
         self.switches = old.merged(other);
         if self.switches != old {
             self.store(cluster);
         }
-        if self.is_paused() != old.is_paused() {
-            let verb = if self.is_paused() { "paused" } else { "resumed" };
-            self.timeline.note(format!("An operator has {verb} the autopilot."), now_ms);
-            self.actions.extend(self.is_paused().then_some(Action::CancelMoves));
+        if self.is_paused() && !old.is_paused() {
+            self.actions.push(Action::CancelMoves);
         }
     }
 
@@ -424,7 +481,8 @@ impl Autopilot {
 
     fn begin_survey_if_wanted(&mut self, cluster: &Cluster, env: Env) {
         let plans = self.plans(cluster, env.now_ms);
-        if !plans && !self.surveys.is_wished() {
+        let wants_figures = std::mem::take(&mut self.overview.is_wanted);
+        if !plans && !wants_figures && !self.surveys.is_wished() {
             return;
         }
         let wished_ms = self.surveys.usage_wished_ms();
@@ -433,6 +491,7 @@ impl Autopilot {
             nonce: self.rng.next_u64(),
             measured_within_ms: since_ms.map(|since_ms| env.now_ms - since_ms),
             is_urgent: wished_ms.is_some() || self.timeline.is_active(),
+            wants_figures,
         };
         let asked = self.surveys.begin(question.nonce, cluster, env.now_ms);
         let news = plans.then(|| self.timeline.take_news());
@@ -441,6 +500,7 @@ impl Autopilot {
 
     fn end_survey_if_over(&mut self, cluster: &Cluster, env: Env) {
         self.surveys.end_if_over(env.now_ms, |nonce, reports| {
+            self.overview.update(reports, env.now_ms);
             let mut picture = Picture::new(nonce, reports, self.settings, cluster, env);
             picture.view.is_calm &= !self.joining.expects_nodes(cluster, env.now_ms);
             picture

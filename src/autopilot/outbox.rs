@@ -21,7 +21,7 @@ enum Packet {
 #[derive(Debug, Default)]
 pub(super) struct Outbox(VecDeque<(Packet, Vec<NodeId>)>);
 
-fn others(cluster: &Cluster) -> Vec<NodeId> {
+pub(super) fn others(cluster: &Cluster) -> Vec<NodeId> {
     let others = cluster.nodes().iter().filter(|&(index, _)| index != cluster.myself());
     others.map(|(_, node)| node.id).collect()
 }

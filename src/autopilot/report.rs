@@ -5,7 +5,7 @@ use std::hash::Hasher;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Settings, Setup, checks};
+use super::{Figures, Settings, Setup, checks};
 use crate::cluster::{Cluster, Env, NodeId, OpenSlot, SlotSet};
 use crate::planner::{Footprint, SlotUse};
 
@@ -24,6 +24,9 @@ pub struct Question {
     pub measured_within_ms: Option<u64>,
     /// Whether a command or a running plan waits for the measurement.
     pub is_urgent: bool,
+    /// Whether somebody looks at the figures of all nodes.
+    #[serde(default)]
+    pub wants_figures: bool,
 }
 
 /// The part of a report that comes from other subjects than the cluster.
@@ -39,6 +42,8 @@ pub struct Facts {
     pub maxmemory_bytes: u64,
     pub measured: Option<Measured>,
     pub setup: Setup,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub figures: Option<Figures>,
 }
 
 /// [`crate::planner::Usage`] explains the fields.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::message::Message;
 use super::outbox::Outbox;
 use super::switches::Switches;
-use super::{Settings, checks};
+use super::{Settings, checks, scaled_ms};
 use crate::base::format;
 use crate::cluster::{Cluster, Env, NodeFlags};
 use crate::planner::Plan;
@@ -17,10 +17,12 @@ use crate::planner::Plan;
 /// A node remembers this many events.
 const EVENTS_MAX: usize = 200;
 const EVENT_CHARS_MAX: usize = 1000;
-/// The planner does not announce a step or a warning that is among this many last ones.
+/// The planner does not announce a step that is among this many last ones.
 const REPEATS_MAX: usize = 256;
 /// The status from a planner is out of date after this time, for each hundred nodes.
 const STALE_MS: u64 = 5000;
+/// See [`Timeline::has_recent`].
+const RECENT_MS: u64 = 60_000;
 /// A new node logs why it waits when the reason has lasted this long.
 const LASTING_MS: u64 = 1000;
 
@@ -32,7 +34,6 @@ pub struct Event {
     pub at_ms: u64,
     #[serde(deserialize_with = "format::line")]
     pub text: String,
-    is_warning: bool,
 }
 
 /// What the autopilot does at the moment, in one word.
@@ -58,7 +59,7 @@ pub struct Status {
     /// The running step, or for what the autopilot waits.
     #[serde(deserialize_with = "format::line")]
     pub reason: String,
-    /// Problems that need an operator, each as a sentence.
+    /// Problems that need an operator, each as a sentence. The planner sends only its own.
     #[serde(deserialize_with = "checks::lines")]
     pub warnings: Vec<String>,
     pub lost_slots: u64,
@@ -69,6 +70,18 @@ pub struct Status {
 pub(super) struct News {
     status: Status,
     working_nodes: usize,
+}
+
+impl Activity {
+    pub const ALL: [Activity; 7] = [
+        Self::Off,
+        Self::Forming,
+        Self::Idle,
+        Self::Working,
+        Self::Waiting,
+        Self::Paused,
+        Self::Left,
+    ];
 }
 
 impl std::fmt::Display for Activity {
@@ -127,7 +140,7 @@ pub(super) struct Timeline {
     events: VecDeque<Event>,
     /// On the planner: whether the other nodes lack `status`.
     has_news: bool,
-    /// On the planner: the last steps and warnings since the autopilot was idle.
+    /// On the planner: the last steps since the autopilot was idle.
     recent: VecDeque<String>,
 }
 
@@ -142,14 +155,19 @@ impl Timeline {
         self.events.iter()
     }
 
+    /// Whether an event of the last [`RECENT_MS`] has this text.
+    pub(super) fn has_recent(&self, text: &str, now_ms: u64) -> bool {
+        self.events().any(|it| it.at_ms + RECENT_MS > now_ms && it.text == text)
+    }
+
     /// Adds an event to the timeline of this node.
     pub(super) fn note(&mut self, text: String, now_ms: u64) {
-        self.add(Event { at_ms: now_ms, text, is_warning: false });
+        self.add(log::Level::Info, &text, now_ms);
     }
 
     /// Adds a warning to the timeline of this node.
     pub(super) fn warn(&mut self, text: String, now_ms: u64) {
-        self.add(Event { at_ms: now_ms, text, is_warning: true });
+        self.add(log::Level::Warn, &text, now_ms);
     }
 
     /// On the planner: adds events to the timelines of all nodes.
@@ -160,8 +178,7 @@ impl Timeline {
         cluster: &Cluster,
         now_ms: u64,
     ) {
-        let warnings = &self.status.warnings;
-        let event = |text| Event { at_ms: now_ms, is_warning: warnings.contains(&text), text };
+        let event = |text| Event { at_ms: now_ms, text };
         let events: Vec<Event> = texts.into_iter().map(event).collect();
         if !events.is_empty() {
             outbox.post_to_others(&Message::Events { events: events.clone() }, cluster);
@@ -171,16 +188,15 @@ impl Timeline {
 
     pub(super) fn on_events(&mut self, events: Vec<Event>, now_ms: u64) {
         for event in events.into_iter().take(REPEATS_MAX) {
-            self.add(Event { at_ms: now_ms, ..event });
+            self.note(event.text, now_ms);
         }
     }
 
-    fn add(&mut self, event: Event) {
-        let text: String = event.text.chars().take(EVENT_CHARS_MAX).collect();
-        let level = if event.is_warning { log::Level::Warn } else { log::Level::Info };
+    fn add(&mut self, level: log::Level, text: &str, at_ms: u64) {
+        let text: String = text.chars().take(EVENT_CHARS_MAX).collect();
         log::log!(level, "Autopilot: {text}");
         self.events.drain(..self.events.len().saturating_sub(EVENTS_MAX - 1));
-        self.events.push_back(Event { text, ..event });
+        self.events.push_back(Event { at_ms, text });
     }
 
     // ---- the status
@@ -197,7 +213,7 @@ impl Timeline {
         settings: Settings,
         now_ms: u64,
     ) -> Status {
-        let stale_ms = STALE_MS * (1 + cluster.nodes().len() as u64 / 100);
+        let stale_ms = scaled_ms(STALE_MS, cluster);
         let is_current = self.confirmed_ms.is_some_and(|at_ms| now_ms - at_ms < stale_ms);
         let has_request = cluster.peers.is_leaving_cluster() || switches.wants_balance();
         let has_changed = || self.working_nodes != working_nodes(cluster);
@@ -219,7 +235,7 @@ impl Timeline {
                 Status::forming("this node meets the others")
             }
             Activity::Idle if is_current && (has_request || has_changed()) => {
-                Status::new(Activity::Waiting, "the planner begins")
+                Status { activity: Activity::Waiting, reason: "the planner begins".into(), ..known }
             }
             _ if is_current => known,
             _ if has_request || cluster.settings.has_seeds() || settings.auto_balance => {
@@ -232,8 +248,9 @@ impl Timeline {
                 };
                 Status::new(Activity::Waiting, reason)
             }
-            _ if self.events.is_empty() => Status::new(Activity::Off, ""),
-            _ => Status { warnings: known.warnings, ..Status::default() },
+            _ if self.confirmed_ms.is_none() => Status::new(Activity::Off, ""),
+            // The planner rests, so nothing would end its last warnings.
+            _ => Status::default(),
         }
     }
 
@@ -263,7 +280,7 @@ impl Timeline {
         }
     }
 
-    /// On the planner: makes the status from a plan, and announces the new steps and warnings.
+    /// On the planner: makes the status from a plan, and announces the new steps.
     pub(super) fn show_plan(
         &mut self,
         plan: &Plan,
@@ -274,7 +291,7 @@ impl Timeline {
     ) {
         let status = Status::of(plan, is_moving, &self.status);
         let reasons = plan.steps.iter().map(|step| step.reason.clone());
-        let sentences = self.keep_new(reasons.chain(status.warnings.iter().cloned()).collect());
+        let sentences = self.keep_new(reasons.collect());
         self.set_status(status, outbox, cluster, env);
         self.announce(sentences, outbox, cluster, env.now_ms);
     }
@@ -306,7 +323,6 @@ impl Timeline {
     pub(super) fn on_news(&mut self, News { status, working_nodes }: News, now_ms: u64) {
         (self.status, self.working_nodes) = (status, working_nodes);
         (self.confirmed_ms, self.has_news, self.unlogged_ms) = (Some(now_ms), false, None);
-        // If this node becomes the planner, it must not repeat the warnings.
-        self.recent = self.status.warnings.iter().cloned().collect();
+        self.recent.clear();
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use super::scaled_ms;
 use super::view::{Picture, Received, Reports};
 use crate::cluster::{Cluster, NodeFlags, NodeId};
 use crate::planner;
@@ -185,8 +186,8 @@ impl Surveys {
     }
 
     /// Sets the time of the next survey.
-    pub(super) fn schedule(&mut self, has_work: bool, nodes: usize, now_ms: u64) {
+    pub(super) fn schedule(&mut self, has_work: bool, cluster: &Cluster, now_ms: u64) {
         let pause_ms = if has_work || self.is_wished() { BUSY_PAUSE_MS } else { IDLE_PAUSE_MS };
-        self.due_ms = now_ms + pause_ms * (1 + nodes as u64 / 100);
+        self.due_ms = now_ms + scaled_ms(pause_ms, cluster);
     }
 }

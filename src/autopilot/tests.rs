@@ -78,7 +78,8 @@ fn only_a_node_that_can_be_the_planner_gives_orders() {
     // Without seeds, a replica never plans.
     let [node, primary, replica] = founded(2);
     let mut node = Node::new(node);
-    let question = Question { nonce: 7, measured_within_ms: None, is_urgent: false };
+    let question =
+        Question { nonce: 7, measured_within_ms: None, is_urgent: false, wants_figures: false };
     let order = Order::Migrate { target: primary.me().id, slots: vec![Slot(0)] };
     for (sender, obeys) in [(&replica, false), (&primary, true)] {
         let to = sender.me().id;

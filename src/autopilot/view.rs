@@ -148,16 +148,19 @@ fn policy(settings: Settings, cluster: &Cluster) -> Policy {
     Policy { shape: shape(settings, cluster), acks, balance: None, lost_shards }
 }
 
-/// The name of a node in the reasons of steps.
-fn name(node: &Node) -> String {
-    let host = if node.hostname.is_empty() { &node.address.ip } else { &node.hostname };
+/// The name of a node in the reasons of steps, and in troubles.
+pub(super) fn name(node: &Node) -> String {
+    let hosts = [&*node.hostname, &node.address.ip, &node.lost_ip];
+    let host = hosts.into_iter().find(|it| !it.is_empty()).unwrap_or_default();
     let (id, port) = (&node.id.as_str()[..8], node.address.port.max(node.address.tls_port));
-    match node {
+    let name = match node {
         _ if !node.human_name.is_empty() => format!("{} ({id})", node.human_name),
         _ if host.is_empty() => format!("node {id}"),
         _ if port == 0 => format!("{host} ({id})"),
         _ => format!("{host}:{port} ({id})"),
-    }
+    };
+    // The node chooses its names, and they go into the server log.
+    name.replace(char::is_control, " ")
 }
 
 fn is_calm(cluster: &Cluster, now_ms: u64) -> bool {

@@ -161,6 +161,8 @@ pub enum Notice {
     Reset,
     /// CLUSTER LEAVE is complete.
     HasLeft,
+    /// This node stands in this epoch without the promises of its members.
+    ForcedCandidacy(u64),
     /// A sentence for the operator.
     Warning(String),
 }

@@ -179,9 +179,10 @@ const HELP: &[&str] = &[
     "    Assign slots to current node.",
     "ADDSLOTSRANGE <start slot> <end slot> [<start slot> <end slot> ...]",
     "    Assign slots which are between <start-slot> and <end-slot> to current node.",
-    "AUTOPILOT (STATUS|TIMELINE|PAUSE|RESUME|REPLACE-LOST)",
+    "AUTOPILOT (STATUS|TIMELINE|NODES|PAUSE|RESUME|REPLACE-LOST)",
     "    Show, stop or continue all that the cluster does by itself. REPLACE-LOST gives up the",
-    "    keys of shards that are down, and serves their slots again.",
+    "    keys of shards that are down, and serves their slots again. NODES shows the memory,",
+    "    the load and the top keys of all nodes.",
     "BALANCE [DRYRUN]",
     "    Move slots until memory and load are even, or show the moves.",
     "BUMPEPOCH",
@@ -270,7 +271,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .flags(&[ADMIN, STALE, NO_ASYNC_LOADING]),
     Command::new("cluster|autopilot", 3, cluster_autopilot)
         .summary("Shows, stops or continues what the cluster does by itself.")
-        .syntax("<STATUS | TIMELINE | PAUSE | RESUME | REPLACE-LOST>:action")
+        .syntax("<STATUS | TIMELINE | NODES | PAUSE | RESUME | REPLACE-LOST>:action")
         .since("7.2.0", Group::Cluster)
         .complexity("O(N) for N nodes")
         .reach(Reach::All)

@@ -1,11 +1,14 @@
 //! Calls the autopilot, and collects the data for its reports from the other parts of the node.
 
 use super::Core;
-use crate::autopilot::{Activity, Autopilot, Facts, Measured, Question, Setup, Status};
+use crate::autopilot::{
+    Activity, Autopilot, Facts, Figures, Measured, Question, Setup, Status, Symptom, TopKeys,
+};
+use crate::base::alloc;
 use crate::base::crc64::Digest;
 use crate::base::redact;
 use crate::base::text::repr;
-use crate::cluster::{Cluster, Env, NodeId, SlotKeys};
+use crate::cluster::{Cluster, Env, NodeFlags, NodeId, SlotKeys};
 use crate::io::clock;
 use crate::migration::slots::{Job, Operation, Outcome};
 use crate::observe::slot_usage::SlotUsage;
@@ -87,8 +90,46 @@ impl Core {
                 .measured_within_ms
                 .and_then(|ms| self.measure(ms, question.is_urgent)),
             setup: self.setup(),
+            figures: question.wants_figures.then(|| self.figures()),
         };
         self.with_autopilot(|it, cluster, env| it.report(asker, question, facts, cluster, env));
+    }
+
+    fn figures(&mut self) -> Figures {
+        let mut top_keys = TopKeys::default();
+        if self.cluster.as_ref().is_some_and(|it| it.has_slots()) && !self.is_loading() {
+            let stats = &mut self.stats;
+            let watch = stats.key_watch.get_or_insert_default();
+            top_keys = watch.ask(&mut stats.slot_usage, stats.commands_processed, clock::now_ms());
+        }
+        Figures {
+            http_port: self.config.http_port,
+            used_bytes: alloc::used_memory() as u64,
+            maxmemory_bytes: self.memory.limits().maxmemory_bytes,
+            keys: (0..self.keyspace.databases()).map(|db| self.keyspace.dbsize(db) as u64).sum(),
+            commands_per_second: self.stats.rates().commands.mean(),
+            offset: (!self.replication.lacks_primary()).then(|| self.copied().offset),
+            top_keys,
+        }
+    }
+
+    /// See [`Autopilot::watch`].
+    pub fn watch_troubles(&mut self) {
+        let Some(cluster) = self.cluster.as_deref() else { return };
+        let has_primary = cluster.nodes().my_primary().is_some_and(|it| !it.is(NodeFlags::FAILING));
+        let rewrite_fails = self.config.appendonly && self.aof.rewrites().has_failed;
+        let checks = [
+            (Symptom::AofFails, self.aof.error().is_some() || rewrite_fails),
+            (Symptom::SnapshotFails, self.snapshots.figures().has_failed),
+            (Symptom::NodesConfFails, cluster.store.has_failed()),
+            (Symptom::BusyScript, self.scripts.busy().is_some()),
+            (Symptom::Unlinked, has_primary && self.replication.lacks_primary()),
+            (Symptom::Loading, cluster.has_slots() && self.is_loading()),
+        ];
+        let own = checks.into_iter().filter_map(|(it, is_present)| is_present.then_some(it));
+        if let Some((autopilot, cluster, env)) = self.autopilot_and_env() {
+            autopilot.watch(own.collect(), cluster, env.now_ms);
+        }
     }
 
     /// What the planner compares between the nodes.
@@ -149,7 +190,7 @@ impl Core {
             slots,
             footprint: self.footprint(key_bytes, usage.expiring_fraction()),
             biggest_key: usage.biggest_key().map(key),
-            hottest_key: usage.hottest_key().map(key),
+            hottest_key: usage.hottest_keys().next().map(key),
             arrivals: arrivals.map(|job| (job.facts.source, job.facts.slots.clone())).collect(),
         })
     }
@@ -163,6 +204,10 @@ impl Core {
         if let Some(usage) = stats.slot_usage.as_mut().filter(|usage| !usage.is_complete()) {
             usage.step(&self.keyspace, stats.commands_processed, clock::now_ms());
             stats.renew_triggers();
+        }
+        stats.key_watch.take_if(|watch| watch.is_over(clock::now_ms()));
+        if let Some(watch) = &mut stats.key_watch {
+            watch.step(&self.keyspace, clock::now_ms());
         }
     }
 }

@@ -17,7 +17,7 @@
 //! | [`security`] | passwords and how to change them, the bus, users, the sandbox of scripts |
 //! | [`scripts`] | what is new in scripts, and their debugger |
 //! | [`tls`] | certificates by example, `cluster-secret` |
-//! | [`monitoring`] | the page, metrics, health checks |
+//! | [`monitoring`] | the page, troubles, metrics, alerts, health checks |
 //! | [`logs`] | the server log, its levels and rotation |
 //! | [`embedding`] | nodes and clusters inside a Rust program |
 //! | [`differences`] | all intended differences from Redis 7.2 |

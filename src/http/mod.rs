@@ -88,7 +88,13 @@ fn respond(
             // These commands return the offsets of the nodes and the state of the cluster.
             visitor.require("cluster shards")?;
             visitor.require("cluster info")?;
-            Ok(views::nodes(&visitor, request))
+            let response = views::nodes(&visitor, request);
+            if visitor.may_run(views::AUTOPILOT)
+                && let Some(autopilot) = &mut core.autopilot
+            {
+                autopilot.request_overview();
+            }
+            Ok(response)
         }
         "/slow" => {
             let visitor = Visitor::log_in(core, table, peer, request)?;

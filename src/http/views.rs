@@ -2,32 +2,34 @@
 //! are sent in parts, and the page asks for one part after another. So each request takes little
 //! time of the event loop.
 
+use std::cmp::Reverse;
+
 use super::access::Visitor;
 use super::json::Json;
 use super::request::Request;
 use super::response::Response;
+use crate::autopilot::{Overview, TOP_KEYS, TopKey, TopKeys, TroubleKind, Troubles};
 use crate::cluster::{Cluster, Node, NodeFlags, NodeIndex, State, Viewer};
 use crate::core::Core;
-use crate::io::budget::Slice;
 use crate::keyspace::SlotSet;
 use crate::migration::slots::Job;
 use crate::observe::command_log::LogKind;
-use crate::value::Record;
+use crate::observe::top_keys::Search;
 
 /// Maximum number of nodes in one part.
 const NODES_PER_PART: usize = 200;
 /// Maximum number of slow commands.
 const SLOW_COMMANDS: usize = 128;
-/// Maximum number of keys in one part.
-const KEYS_SHOWN: usize = 20;
+/// Maximum number of troubles of one kind.
+const TROUBLES_PER_KIND: usize = 20;
 /// A part of the search for big keys takes about this time.
 const SEARCH_US: u64 = 300;
-/// Number of keys between two checks of the clock.
-const KEYS_PER_CHECK: usize = 64;
-/// Longer names of keys are cut.
-const NAME_BYTES_MAX: usize = 200;
+/// The request that returns the troubles, the timeline, and the figures and keys of all nodes.
+pub const AUTOPILOT: &str = "cluster autopilot";
+/// The lists of keys are only for a visitor who may read all keys.
+const ANY_KEY: &str = "memory usage *";
 
-/// `/nodes?from=N`: the nodes of the cluster, from an index on.
+/// `/nodes?from=N`: the nodes of the cluster, from an index on. The first part has all other data.
 pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
     let (core, mut json) = (visitor.core, Json::default());
     json.object(|json| match core.cluster.as_deref() {
@@ -35,13 +37,26 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
             json.name("nodes").list(|_| {});
         }
         Some(cluster) => {
-            cluster_fields(cluster, request.number("from").unwrap_or(0), json);
+            let (from, may_see_all) =
+                (request.number("from").unwrap_or(0), visitor.may_run(AUTOPILOT));
+            let overview =
+                if may_see_all { core.autopilot.as_ref().map(|it| it.overview()) } else { None };
+            cluster_fields(cluster, from, overview, json);
+            if from > 0 {
+                return;
+            }
+            if let Some(overview) = overview
+                && visitor.may_run(ANY_KEY)
+            {
+                top_keys(overview, |it| &it.hottest, json.name("hottest"));
+                top_keys(overview, |it| &it.biggest, json.name("biggest"));
+            }
             if let Some(name) = &cluster.settings.group {
                 let state = core.group_view().map_or("forming", |view| view.standing.word());
                 json.name("group").text(name.as_bytes());
                 json.name("group_state").text(state.as_bytes());
             }
-            autopilot(core, visitor.may_run("cluster autopilot"), json);
+            autopilot(core, may_see_all, json);
             let may_see = visitor.may_run("cluster getslotmigrations");
             json.name("migrations").list(|json| {
                 if may_see {
@@ -54,7 +69,7 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
     Response::json(json.into_bytes())
 }
 
-/// Warnings and events may name keys, so they need the right to run CLUSTER AUTOPILOT.
+/// Troubles and events may name keys, so they need the right to run CLUSTER AUTOPILOT.
 fn autopilot(core: &Core, may_see_all: bool, json: &mut Json) {
     /// The page shows this many of the last events.
     const EVENTS_MAX: usize = 30;
@@ -62,16 +77,10 @@ fn autopilot(core: &Core, may_see_all: bool, json: &mut Json) {
     json.name("autopilot").object(|json| {
         json.name("state").text(status.activity.to_string().as_bytes());
         json.name("reason").text(status.reason.as_bytes());
-        json.name("warnings").list(|json| {
-            if may_see_all {
-                status.warnings.iter().for_each(|warning| _ = json.text(warning.as_bytes()));
-            }
-        });
+        let (Some(autopilot), true) = (&core.autopilot, may_see_all) else { return };
+        json.name("troubles").object(|json| troubles(autopilot.troubles(), json));
         json.name("events").list(|json| {
-            if !may_see_all {
-                return;
-            }
-            for event in core.autopilot.iter().flat_map(|it| it.events()).rev().take(EVENTS_MAX) {
+            for event in autopilot.events().rev().take(EVENTS_MAX) {
                 let at_ms = core.now.skew().to_unix_ms(event.at_ms);
                 json.list(|json| _ = json.number(at_ms).text(event.text.as_bytes()));
             }
@@ -79,13 +88,48 @@ fn autopilot(core: &Core, may_see_all: bool, json: &mut Json) {
     });
 }
 
-fn cluster_fields(cluster: &Cluster, from: u64, json: &mut Json) {
+fn troubles(troubles: &Troubles, json: &mut Json) {
+    for (kind, word) in TroubleKind::WORDS {
+        json.name(word).list(|json| {
+            for trouble in troubles.iter().filter(|it| it.kind == kind).take(TROUBLES_PER_KIND) {
+                json.object(|json| {
+                    json.name("text").text(trouble.text.as_bytes());
+                    if let Some(node) = trouble.node {
+                        json.name("node").text(node.as_bytes());
+                    }
+                });
+            }
+        });
+    }
+}
+
+/// The top keys of the cluster, from one list of each primary.
+fn top_keys(overview: &Overview, list: fn(&TopKeys) -> &[TopKey], json: &mut Json) {
+    let mut keys = Vec::new();
+    for (id, figures) in overview.nodes() {
+        keys.extend(list(&figures.top_keys).iter().map(|key| (id, key)));
+    }
+    keys.sort_by_key(|(_, key)| Reverse(key.figure));
+    json.list(|json| {
+        for (id, key) in keys.into_iter().take(TOP_KEYS) {
+            json.object(|json| {
+                json.name("name").text(key.name.as_bytes());
+                json.name("node").text(id.as_bytes());
+                json.name("figure").number(key.figure);
+            });
+        }
+    });
+}
+
+fn cluster_fields(cluster: &Cluster, from: u64, overview: Option<&Overview>, json: &mut Json) {
     let rest = || cluster.nodes().iter().filter(|(index, _)| index.get() as u64 >= from);
     json.name("state").text(if cluster.routing.state() == State::Ok { b"ok" } else { b"fail" });
     json.name("me").text(cluster.me().id.as_bytes());
     json.name("moving").list(|json| moving(cluster, json));
     json.name("nodes").list(|json| {
-        rest().take(NODES_PER_PART).for_each(|(index, node)| describe(cluster, index, node, json));
+        rest()
+            .take(NODES_PER_PART)
+            .for_each(|(index, node)| describe(cluster, index, node, overview, json));
     });
     if let Some((next, _)) = rest().nth(NODES_PER_PART) {
         json.name("next").number(next.get());
@@ -126,7 +170,13 @@ fn ranges(slots: &SlotSet, json: &mut Json) {
     }
 }
 
-fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
+fn describe(
+    cluster: &Cluster,
+    index: NodeIndex,
+    node: &Node,
+    overview: Option<&Overview>,
+    json: &mut Json,
+) {
     let health: &[u8] = match node {
         node if node.has_failed() => b"failed",
         node if node.is(NodeFlags::PFAIL) => b"silent",
@@ -135,6 +185,8 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
     };
     json.object(|json| {
         json.name("id").text(node.id.as_bytes());
+        let leader = cluster.leaders.leader_of(index, cluster.nodes());
+        json.name("leader").text(cluster.nodes()[leader].id.as_bytes());
         json.name("name").text(node.human_name.as_bytes());
         json.name("host").text(cluster.router().endpoint(index, Viewer::default()).as_bytes());
         json.name("port").number(node.client_port(false));
@@ -145,6 +197,11 @@ fn describe(cluster: &Cluster, index: NodeIndex, node: &Node, json: &mut Json) {
             && let Some(primary) = node.replica_of
         {
             json.name("primary").text(cluster.nodes()[primary].id.as_bytes());
+        }
+        if let Some(numbers) = overview.and_then(|it| it.numbers(node.id, cluster)) {
+            json.name("figures").object(|json| {
+                numbers.into_iter().for_each(|(name, number)| _ = json.name(name).number(number));
+            });
         }
         let slots = cluster.slots().owned_by(index);
         json.name("slots").list(|json| slots.into_iter().for_each(|slots| ranges(slots, json)));
@@ -171,42 +228,23 @@ pub fn slow_commands(core: &Core) -> Response {
     Response::json(json.into_bytes())
 }
 
-/// A large key.
-struct Big {
-    bytes: usize,
-    name: Vec<u8>,
-    kind: &'static str,
-}
-
 /// `/keys?db=N&after=CURSOR`: the largest keys among those that follow a cursor of SCAN. The search
 /// ends when its time is over. `next` is the next cursor. It is a string, because JavaScript's
 /// numbers cannot hold 64 bits.
 pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Response, Response> {
-    let keyspace = &visitor.core.keyspace;
     let db = request.number("db").and_then(|db| usize::try_from(db).ok()).unwrap_or(0);
-    let mut cursor = request.number("after").unwrap_or(0);
+    let cursor = request.number("after").unwrap_or(0);
     let visitor = visitor.select(db)?;
     visitor.require_keys(&format!("scan {cursor}"))?;
-    visitor.require_keys("memory usage *")?;
-    let (mut seen, mut found) = (0u64, Vec::<Big>::new());
-    let slice = Slice::begin(SEARCH_US);
-    while db < keyspace.databases() {
-        cursor = keyspace.scan(db, cursor, KEYS_PER_CHECK, |record| {
-            seen += 1;
-            if !keyspace.is_expired(record) {
-                keep_biggest(&mut found, record);
-            }
-        });
-        if cursor == 0 || slice.is_over() {
-            break;
-        }
-    }
+    visitor.require_keys(ANY_KEY)?;
+    let mut search = Search { db, cursor, ..Search::default() };
+    search.step(&visitor.core.keyspace, SEARCH_US);
     let mut json = Json::default();
     json.object(|json| {
-        json.name("next").text(itoa::Buffer::new().format(cursor).as_bytes());
-        json.name("seen").number(seen);
+        json.name("next").text(itoa::Buffer::new().format(search.cursor).as_bytes());
+        json.name("seen").number(search.seen);
         json.name("keys").list(|json| {
-            for key in &found {
+            for key in &search.found {
                 json.object(|json| {
                     json.name("name").text(&key.name);
                     json.name("type").text(key.kind.as_bytes());
@@ -216,17 +254,4 @@ pub fn biggest_keys(visitor: &Visitor<'_>, request: &Request<'_>) -> Result<Resp
         });
     });
     Ok(Response::json(json.into_bytes()))
-}
-
-/// Adds a record to the list if it is one of the largest. The list is sorted by size.
-fn keep_biggest(found: &mut Vec<Big>, record: &Record) {
-    let bytes = record.total_bytes();
-    if found.len() == KEYS_SHOWN && found.last().is_some_and(|least| least.bytes >= bytes) {
-        return;
-    }
-    let key = record.key();
-    let name = key[..key.len().min(NAME_BYTES_MAX)].to_vec();
-    let place = found.partition_point(|other| other.bytes >= bytes);
-    found.insert(place, Big { bytes, name, kind: record.kind().name() });
-    found.truncate(KEYS_SHOWN);
 }

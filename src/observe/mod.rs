@@ -7,6 +7,7 @@
 //! - `command_log`, `latency`: the logs of slow and large commands, and the latency monitor
 //! - `slot_stats`, `hot_keys`: the cost of each slot, and the most expensive keys
 //! - `slot_usage`: the bytes and the load of each slot, for a balance
+//! - `top_keys`: the biggest and the hottest keys, for the page
 //! - `system`: the last sample of the operating system's figures
 //! - `fields`: the typed list in which figures are reported. `core/info/` fills such lists.
 //!
@@ -23,5 +24,6 @@ pub mod slot_stats;
 pub mod slot_usage;
 pub mod stats;
 pub mod system;
+pub mod top_keys;
 
 pub use stats::Stats;

@@ -205,11 +205,11 @@ impl SlotUsage {
         self.biggest.as_ref().map(|(name, bytes)| (&**name, *bytes))
     }
 
-    /// The beginning of its name, and its commands per second.
-    pub fn hottest_key(&self) -> Option<(&[u8], u64)> {
-        let (name, &commands) =
-            self.commands_by_key.iter().max_by_key(|(_, commands)| **commands)?;
-        Some((name, self.per_second(commands)))
+    /// The beginning of each name, and its commands per second. The hottest key is first.
+    pub fn hottest_keys(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        let mut keys: Vec<_> = self.commands_by_key.iter().collect();
+        keys.sort_by_key(|(_, commands)| **commands);
+        keys.into_iter().rev().map(|(name, &commands)| (&**name, self.per_second(commands)))
     }
 }
 

@@ -10,6 +10,7 @@ use super::rates::{BufferPeak, Rates, RecentPeaks};
 use super::slot_stats::SlotStats;
 use super::slot_usage::SlotUsage;
 use super::system::System;
+use super::top_keys::KeyWatch;
 use crate::base::CommandId;
 use crate::base::limits::ERROR_CODES_MAX;
 use crate::resp::Error;
@@ -55,6 +56,8 @@ pub struct Stats {
     pub slots: SlotStats,
     /// The running or the last measurement for a balance.
     pub slot_usage: Option<SlotUsage>,
+    /// `Some` while somebody looks at the top keys of the cluster.
+    pub key_watch: Option<Box<KeyWatch>>,
     /// The running or the last recording of HOTKEYS.
     pub hot_keys: Option<Box<HotKeys>>,
     pub latency: LatencyMonitor,

@@ -57,7 +57,8 @@ pub(super) fn replace_lost_shards(layout: &Layout<'_>, plan: &mut Plan) {
         return;
     }
     plan.wait("the keys of some slots are lost".into());
-    let lost = format!("The keys of {} slots are lost ({})", slots.len(), sources.join(", "));
+    let lost =
+        format!("{}{} slots are lost ({})", Plan::ABOUT_LOSS, slots.len(), sources.join(", "));
     match heir(layout) {
         Some(heir) if policy != LostShards::Report => {
             let reason = format!("{lost}. {} takes the slots without them.", layout[heir].name);

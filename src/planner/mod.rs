@@ -265,6 +265,8 @@ pub struct Plan {
 impl Plan {
     /// The beginning of the warnings about single keys.
     pub const ABOUT_KEY: &str = "The key ";
+    /// The beginning of the warning about lost slots.
+    pub const ABOUT_LOSS: &str = "The keys of ";
 
     fn add(&mut self, node: Index, action: Action<Index>, reason: String) {
         self.steps.push(Step { node, action, reason });

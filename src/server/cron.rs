@@ -120,6 +120,7 @@ impl EventLoop {
         if self.cron.every(Duration::from_millis(100)) {
             self.sample_system_if_used(core);
             core.poll_hot_keys();
+            core.watch_troubles();
             core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
             self.process.iter().for_each(Process::keep_spare_descriptor);
         }

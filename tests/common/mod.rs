@@ -19,7 +19,7 @@ use redis_rust::{Config, Handle, Server};
 
 pub use client::Client;
 pub use resp::{Reply, encode, encode_line, find_field};
-pub use wait::{PATIENCE, wait_for, wait_until};
+pub use wait::{PATIENCE, poll, wait_for, wait_until};
 
 /// A running node. Dropping this value stops the node.
 pub struct Node {

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use crate::common::cluster::{Member, start_cluster};
 use crate::common::program::{Program, free_port};
 use crate::common::tls::Authority;
-use crate::common::{Client, Reply, configure, wait_until};
+use crate::common::{Client, PATIENCE, Reply, configure, poll, wait_until};
 use redis_rust::{Config, Handle, Server};
 
 /// The metrics that the Grafana dashboard 763 asks for, in both of its current versions.
@@ -352,6 +352,23 @@ fn the_nodes_of_a_cluster_are_listed() {
     assert_eq!(value(&text, "redis_cluster_state"), 1.0);
     assert_eq!(value(&text, "redis_cluster_slots_owned"), 8192.0);
     assert_eq!(value(&text, "redis_cluster_slots_migrating"), 1.0);
+}
+
+#[test]
+fn figures_keys_and_troubles_of_other_nodes_need_rights() {
+    let members = start_cluster(2, &[("busy-reply-threshold", "1")]);
+    let (address, mut other) = (open_http(&members[0]), members[1].connect());
+    let shows = |words: &str| get(address, "/nodes", "").1.contains(words);
+    other.run("SET {a}secret 1");
+    wait_until("the key of the other node", || shows("{a}secret"));
+    members[0].connect().run("ACL SETUSER default resetkeys ~public*");
+    assert!(shows("used-memory") && !shows("{a}secret"));
+    other.send(&["EVAL", "while true do end", "0"]);
+    let is_seen = poll(PATIENCE, || shows("is blocked by a script").then_some(())).is_some();
+    assert_eq!(members[1].connect().ask("SCRIPT KILL"), "OK");
+    assert!(is_seen);
+    members[0].connect().run("ACL SETUSER default allkeys -cluster|autopilot");
+    assert!(shows("slots") && !shows("used-memory") && !shows("biggest") && !shows("script"));
 }
 
 #[test]

@@ -10,7 +10,9 @@ use crate::cluster::leaders::Candidacy;
 use crate::cluster::peers::Outgoing;
 use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Header, Heartbeat, MessageFlags};
-use crate::cluster::{Env, Epoch, Node, NodeId, NodeIndex, Outbox, Role, Routing, ShardId, Todo};
+use crate::cluster::{
+    Env, Epoch, Node, NodeId, NodeIndex, Notice, Outbox, Role, Routing, ShardId, Todo,
+};
 use crate::keyspace::all_slots;
 use crate::shard::{Ballot, Demand, Lists, Term};
 
@@ -274,6 +276,7 @@ impl Role {
                 "This node does not ask the members of its shard. Acknowledged writes that it \
                  lacks are lost, and the former primary may answer reads for one more lease."
             );
+            cx.out.notify(Notice::ForcedCandidacy(epoch));
         }
         self.shard.stand(epoch, demand, env.now_ms);
         let start = match self.election.take() {

@@ -87,7 +87,7 @@ impl Store {
     }
 
     /// Whether the last save has failed.
-    pub(super) fn has_failed(&self) -> bool {
+    pub fn has_failed(&self) -> bool {
         self.retry_ms.is_some()
     }
 

@@ -2,7 +2,7 @@
 //! cluster waits for the reports of all nodes, and then runs again.
 
 use super::{FIRST, cluster};
-use crate::autopilot::{self, Autopilot, Picture, VIEW_PATIENCE_MS};
+use crate::autopilot::{self, Autopilot, Picture, TopKeys, VIEW_PATIENCE_MS};
 use crate::base::text::error_text;
 use crate::clients::client::{Awaited, Deadline};
 use crate::cluster::{Cluster, Env};
@@ -69,7 +69,7 @@ pub fn cluster_leave(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |it, cluster, env| it.set_leaving(!cancels, cluster, env))
 }
 
-/// CLUSTER AUTOPILOT STATUS | TIMELINE | PAUSE | RESUME | REPLACE-LOST
+/// CLUSTER AUTOPILOT STATUS | TIMELINE | NODES | PAUSE | RESUME | REPLACE-LOST
 pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
     cluster(ctx)?;
     match &ctx.args.at(FIRST).to_ascii_uppercase()[..] {
@@ -85,12 +85,13 @@ pub fn cluster_autopilot(ctx: &mut Context<'_>) -> Result<(), Error> {
             }
             Ok(())
         }
+        b"NODES" => nodes(ctx),
         word @ (b"PAUSE" | b"RESUME") => {
             change(ctx, |it, cluster, env| it.set_paused(word == b"PAUSE", cluster, env))
         }
         b"REPLACE-LOST" => replace_lost(ctx),
         word => Err(Error::err(format_args!(
-            "unknown word '{}'. Try STATUS, TIMELINE, PAUSE, RESUME or REPLACE-LOST",
+            "unknown word '{}'. Try STATUS, TIMELINE, NODES, PAUSE, RESUME or REPLACE-LOST",
             error_text(word)
         ))),
     }
@@ -113,6 +114,37 @@ fn status(ctx: &mut Context<'_>) -> Result<(), Error> {
     reply.int(status.lost_slots as i64);
     reply.bulk(b"warnings");
     reply_texts(reply, &status.warnings);
+    Ok(())
+}
+
+/// Replies with a map for each node that answers a survey.
+fn nodes(ctx: &mut Context<'_>) -> Result<(), Error> {
+    apply(ctx, |it, _, _| it.request_overview())?;
+    if view(ctx, false)?.is_none() {
+        return Ok(());
+    }
+    let (autopilot, cluster, _) = ctx.core.autopilot_and_env().ok_or(Error::ClusterDisabled)?;
+    let (overview, reply) = (autopilot.overview(), &mut ctx.client.reply);
+    reply.array(overview.nodes().len());
+    for (&id, figures) in overview.nodes() {
+        let numbers = overview.numbers(id, cluster).expect("the node has figures");
+        reply.map(3 + numbers.len());
+        reply.bulk(b"id");
+        reply.bulk(id.as_bytes());
+        for (name, number) in numbers {
+            reply.bulk(name.as_bytes());
+            reply.int(i64::try_from(number).unwrap_or(i64::MAX));
+        }
+        let TopKeys { hottest, biggest } = &figures.top_keys;
+        for (name, keys) in [("hottest-keys", hottest), ("biggest-keys", biggest)] {
+            reply.bulk(name.as_bytes());
+            reply.array(2 * keys.len());
+            for key in keys {
+                reply.bulk(key.name.as_bytes());
+                reply.int(key.figure as i64);
+            }
+        }
+    }
     Ok(())
 }
 

@@ -207,6 +207,14 @@ fn autopilot(core: &Core, cluster: &Cluster, fields: &mut Fields) {
         fields.add("cluster_autopilot_lost_slots", status.lost_slots);
         fields.add("cluster_autopilot_warnings", status.warnings.len());
     }
+    // Like the counters of messages, these fields are left out while they are 0.
+    let Some(troubles) = core.autopilot.as_ref().map(|it| it.troubles()) else { return };
+    for (kind, count) in troubles.counts().into_iter().filter(|&(_, count)| count > 0) {
+        fields.add(format!("cluster_troubles_{kind}"), count);
+    }
+    if troubles.failovers() > 0 {
+        fields.add("cluster_failovers", troubles.failovers());
+    }
 }
 
 /// The sums over all running atomic migrations.

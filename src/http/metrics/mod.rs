@@ -11,6 +11,7 @@ use sheet::{Kind, Sheet, count, field, text_of};
 
 use super::access::Visitor;
 use super::response::Response;
+use crate::autopilot::Activity;
 use crate::core::Core;
 use crate::core::info::{Sections, cluster_fields};
 use crate::observe::command_log::LogKind;
@@ -42,6 +43,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
         && may_run("cluster info")
     {
         plain_fields(&cluster_fields(core, cluster), &mut sheet);
+        autopilot(core, &mut sheet);
     }
     if let Some(cluster) = core.cluster.as_deref()
         && may_run("cluster nodes")
@@ -84,6 +86,23 @@ fn plain_fields(fields: &Fields, sheet: &mut Sheet) {
             sheet.begin(name, kind, field);
             sheet.sample(name, &text_of(value));
         }
+    }
+}
+
+/// Each state and each kind of trouble always has a sample, so that an alert sees it begin and end.
+fn autopilot(core: &Core, sheet: &mut Sheet) {
+    let Some(troubles) = core.autopilot.as_ref().map(|it| it.troubles()) else { return };
+    sheet.begin("cluster_troubles", Kind::Gauge, "Present troubles of the whole cluster or group");
+    for (kind, count) in troubles.counts() {
+        sheet.labelled("cluster_troubles", &[("kind", kind)], &count.to_string());
+    }
+    let help = "Failovers of any shard that this node has seen";
+    sheet.single("cluster_failovers_total", Kind::Counter, help, troubles.failovers());
+    let (name, present) = ("cluster_autopilot_state", core.autopilot_status().activity);
+    sheet.begin(name, Kind::Gauge, "1 for the present state of the autopilot");
+    for state in Activity::ALL {
+        let value = if state == present { "1" } else { "0" };
+        sheet.labelled(name, &[("state", &state.to_string())], value);
     }
 }
 

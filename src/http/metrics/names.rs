@@ -56,6 +56,8 @@ const METRICS: &[(&str, &str, Kind)] = &[
     ("client_recent_max_input_buffer", "client_recent_max_input_buffer_bytes", Gauge),
     ("client_recent_max_output_buffer", "client_recent_max_output_buffer_bytes", Gauge),
     ("clients_in_timeout_table", "clients_in_timeout_table", Gauge),
+    ("cluster_autopilot_lost_slots", "cluster_autopilot_lost_slots", Gauge),
+    ("cluster_autopilot_warnings", "cluster_autopilot_warnings", Gauge),
     ("cluster_connections", "cluster_connections", Gauge),
     ("cluster_current_epoch", "cluster_current_epoch", Gauge),
     ("cluster_enabled", "cluster_enabled", Gauge),

@@ -7,6 +7,7 @@ mod growth;
 mod identity;
 mod leaving;
 mod silence;
+mod troubles;
 
 use std::collections::BTreeSet;
 

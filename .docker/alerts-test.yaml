@@ -1,0 +1,164 @@
+# Unit tests of alerts.yaml. A series has one value for each minute.
+#
+#   promtool test rules .docker/alerts-test.yaml
+rule_files: [alerts.yaml]
+tests:
+  - name: each kind of trouble raises its own alert, which ends with the trouble
+    interval: 1m
+    input_series:
+      - series: redis_cluster_troubles{instance="a", kind="lost_slots"}
+        values: 0 1 0
+      - series: redis_cluster_troubles{instance="a", kind="no_service"}
+        values: 0+0x1 1+0x1 0
+      - series: redis_cluster_troubles{instance="a", kind="broken_promise"}
+        values: 0+0x3 1+0x1 0
+      - series: redis_cluster_troubles{instance="a", kind="failing_disk"}
+        values: 0+0x5 1+0x1 0
+      - series: redis_cluster_troubles{instance="a", kind="busy_script"}
+        values: 0+0x7 1+0x1 0
+      - series: redis_cluster_troubles{instance="a", kind="missing_node"}
+        values: 0+0x9 1+0x5 0
+      - series: redis_cluster_troubles{instance="a", kind="unlinked_replica"}
+        values: 0+0x15 1+0x15 0
+      - series: redis_cluster_troubles{instance="a", kind="paused"}
+        values: 0+0x31 1+0x60 0
+      - series: redis_cluster_troubles{instance="a", kind="planner"}
+        values: 0+0x92 1+0x30 0
+    promql_expr_test:
+      - eval_time: 0m
+        expr: &firing count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+      - eval_time: 1m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisSlotsLost"}', value: 1}
+      - eval_time: 3m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisShardDoesNotServe"}', value: 1}
+      - eval_time: 5m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisPromiseBroken"}', value: 1}
+      - eval_time: 7m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisDiskFails"}', value: 1}
+      - eval_time: 9m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisScriptBlocks"}', value: 1}
+      - eval_time: 15m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisNodeMissing"}', value: 1}
+      - eval_time: 31m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisReplicaUnlinked"}', value: 1}
+      - eval_time: 92m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisAutopilotPaused"}', value: 1}
+      - eval_time: 123m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisAutopilotWarns"}', value: 1}
+      - eval_time: 124m
+        expr: *firing
+        exp_samples: []
+
+  - name: a restart raises no alert, and two witnesses raise one
+    interval: 1m
+    input_series:
+      - series: redis_cluster_troubles{instance="a", kind="missing_node"}
+        values: 1+0x3 0 1+0x10
+      - series: redis_cluster_troubles{instance="b", kind="missing_node"}
+        values: 1+0x3 0 1+0x10
+    promql_expr_test:
+      - eval_time: 3m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 10m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisNodeMissing"}', value: 1}
+
+  - name: a failover is reported for ten minutes, and a restart is no failover
+    interval: 1m
+    input_series:
+      - series: redis_cluster_failovers_total{instance="a"}
+        values: 0 0 1+0x15 0+0x5
+    promql_expr_test:
+      - eval_time: 3m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisFailover"}', value: 1}
+      - eval_time: 20m
+        expr: *firing
+        exp_samples: []
+
+  - name: only a target that has been a node is down
+    interval: 1m
+    input_series:
+      - series: up{instance="a"}
+        values: 1 0+0x30
+      - series: redis_up{instance="a"}
+        values: 1 stale
+      - series: up{instance="other"}
+        values: 0+0x30
+    promql_expr_test:
+      - eval_time: 1m
+        expr: *firing
+        exp_samples: []
+      - eval_time: 30m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisNodeDown"}', value: 1}
+
+  - name: a cache and a node without a limit are never full
+    interval: 1m
+    input_series:
+      - series: redis_memory_used_bytes{instance="a"}
+        values: 95+0x10
+      - series: redis_memory_max_bytes{instance="a"}
+        values: 100+0x10
+      - series: redis_instance_info{instance="a", maxmemory_policy="noeviction"}
+        values: 1+0x10
+      - series: redis_memory_used_bytes{instance="cache"}
+        values: 95+0x10
+      - series: redis_memory_max_bytes{instance="cache"}
+        values: 100+0x10
+      - series: redis_instance_info{instance="cache", maxmemory_policy="allkeys-lru"}
+        values: 1+0x10
+      - series: redis_memory_used_bytes{instance="unlimited"}
+        values: 95+0x10
+      - series: redis_memory_max_bytes{instance="unlimited"}
+        values: 0+0x10
+      - series: redis_instance_info{instance="unlimited", maxmemory_policy="noeviction"}
+        values: 1+0x10
+    promql_expr_test:
+      - eval_time: 6m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisMemoryAlmostFull"}', value: 1}
+
+  - name: the rules for standalone nodes leave a node of a cluster out
+    interval: 1m
+    input_series:
+      - series: redis_aof_last_write_status{instance="a"}
+        values: 0+0x20
+      - series: redis_aof_last_write_status{instance="b"}
+        values: 0+0x20
+      - series: redis_master_link_up{instance="a"}
+        values: 0+0x20
+      - series: redis_master_link_up{instance="b"}
+        values: 0+0x20
+      - series: redis_cluster_troubles{instance="a", kind="paused"}
+        values: 0+0x20
+    promql_expr_test:
+      - eval_time: 16m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="RedisStandaloneDiskFails"}', value: 1}
+          - {labels: '{alertname="RedisStandaloneReplicaUnlinked"}', value: 1}
