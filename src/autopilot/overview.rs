@@ -15,8 +15,8 @@ use crate::cluster::{Cluster, NodeId};
 pub const TOP_KEYS: usize = 5;
 /// Longer names in the report of a peer are cut.
 const NAME_CHARS_MAX: usize = 200;
-/// Figures are dropped after this time, for each hundred nodes.
-const STALE_MS: u64 = 10_000;
+/// Figures are dropped after this time, for each hundred nodes. The page may pause for 15 seconds.
+const STALE_MS: u64 = 30_000;
 
 /// What a node reports for people. No decision depends on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,7 +84,7 @@ impl Overview {
     pub fn numbers(&self, id: NodeId, cluster: &Cluster) -> Option<Vec<(&'static str, u64)>> {
         let figures = self.nodes.get(&id)?;
         let lag_bytes = || {
-            let primary = cluster.nodes().primary_of(cluster.nodes().find(&id)?)?;
+            let primary = cluster.nodes().with_id(&id)?.replica_of?;
             let end = self.nodes.get(&cluster.nodes()[primary].id)?.offset?;
             Some(end.saturating_sub(figures.offset?))
         };

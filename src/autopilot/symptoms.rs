@@ -32,6 +32,7 @@ pub enum Symptom {
     Unlinked,
     Loading,
     NoLease,
+    FewReplicas,
     Minority,
     Uncovered,
     NoMembers,
@@ -53,6 +54,7 @@ impl Symptom {
             Self::Unlinked => (UnlinkedReplica, "gets no changes from its primary"),
             Self::Loading => (NoService, "loads its keys, so its shard does not serve"),
             Self::NoLease => (NoService, "has no lease from its members, so it does not serve"),
+            Self::FewReplicas => (NoService, "refuses writes, because too few replicas answer"),
             Self::Minority => (NoService, "does not reach most voters, so it does not serve"),
             Self::Uncovered => (NoService, "knows no owner for some slots"),
             Self::NoMembers => {
@@ -80,7 +82,8 @@ impl Symptom {
             | Self::NodesConfFails
             | Self::BusyScript
             | Self::ForcedElection => 0,
-            Self::Unlinked => PASSING_MS.max(cluster.settings.node_timeout_ms),
+            // If the primary has failed, this replica knows that by then.
+            Self::Unlinked => PASSING_MS.saturating_add(cluster.settings.node_timeout_ms),
             _ => PASSING_MS,
         }
     }
