@@ -1,6 +1,6 @@
 //! A *symptom* is a trouble that only the affected node can notice, such as a full disk. That node
 //! tells all others itself, because a cluster in trouble may have no planner. A healthy node sends
-//! nothing.
+//! nothing. A stall is no symptom, because the header of each packet has it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +28,6 @@ pub enum Symptom {
     AofFails,
     SnapshotFails,
     NodesConfFails,
-    BusyScript,
     Unlinked,
     Loading,
     NoLease,
@@ -45,16 +44,15 @@ pub enum Symptom {
 impl Symptom {
     /// The kind of the trouble, and the rest of a sentence that begins with the node.
     pub(super) fn describe(self) -> (TroubleKind, &'static str) {
-        use TroubleKind::{BrokenPromise, BusyScript, FailingDisk, NoService, UnlinkedReplica};
+        use TroubleKind::{BrokenPromise, FailingDisk, NoService, UnlinkedReplica};
         match self {
             Self::AofFails => (FailingDisk, "cannot write its append-only file"),
             Self::SnapshotFails => (FailingDisk, "has failed to save its last snapshot"),
             Self::NodesConfFails => (FailingDisk, "cannot write nodes.conf"),
-            Self::BusyScript => (BusyScript, "is blocked by a script"),
             Self::Unlinked => (UnlinkedReplica, "gets no changes from its primary"),
             Self::Loading => (NoService, "loads its keys, so its shard does not serve"),
             Self::NoLease => (NoService, "has no lease from its members, so it does not serve"),
-            Self::FewReplicas => (NoService, "refuses writes, because too few replicas answer"),
+            Self::FewReplicas => (NoService, "has too few replicas for min-replicas-to-write"),
             Self::Minority => (NoService, "does not reach most voters, so it does not serve"),
             Self::Uncovered => (NoService, "knows no owner for some slots"),
             Self::NoMembers => {
@@ -77,11 +75,7 @@ impl Symptom {
     /// How long the symptom must last before it counts.
     fn patience_ms(self, cluster: &Cluster) -> u64 {
         match self {
-            Self::AofFails
-            | Self::SnapshotFails
-            | Self::NodesConfFails
-            | Self::BusyScript
-            | Self::ForcedElection => 0,
+            Self::AofFails | Self::SnapshotFails | Self::NodesConfFails | Self::ForcedElection => 0,
             // If the primary has failed, this replica knows that by then.
             Self::Unlinked => PASSING_MS.saturating_add(cluster.settings.node_timeout_ms),
             _ => PASSING_MS,

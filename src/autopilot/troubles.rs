@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::status::{Activity, Status, Timeline};
 use super::symptoms::Symptom;
 use super::view::name;
-use crate::cluster::{Cluster, NodeFlags, NodeId, ShardId};
+use crate::cluster::{Cluster, NodeFlags, NodeId, NodeIndex, Obstacle, ShardId};
 use crate::planner::Plan;
 
 /// How long a failover stays in the list.
@@ -101,7 +101,10 @@ impl Troubles {
     ) {
         self.watch_primaries(cluster, now_ms);
         let failovers = self.primaries.values().filter_map(|it| Some(it.failover.clone()?.0));
-        let list = of_silent_nodes(cluster)
+        let list = cluster
+            .nodes()
+            .iter()
+            .flat_map(|(index, _)| of_node(index, cluster))
             .chain(symptoms.into_iter().filter_map(|(id, it)| of_symptom(id, it, cluster)))
             .chain(of_status(status))
             .chain(failovers)
@@ -159,19 +162,29 @@ impl Troubles {
     }
 }
 
-fn of_silent_nodes(cluster: &Cluster) -> impl Iterator<Item = Trouble> {
-    let nodes = cluster.nodes().iter();
-    nodes.filter(|(_, it)| it.is(NodeFlags::FAILING) && !it.in_handshake()).flat_map(
-        |(index, it)| {
-            let (name, node) = (name(it), Some(it.id));
-            let shard = cluster.routing.owns_slots(index).then(|| {
-                let text = format!("The shard of {name} has no working primary.");
-                Trouble { kind: TroubleKind::NoService, node, text }
-            });
-            let text = format!("{name} does not answer.");
-            shard.into_iter().chain([Trouble { kind: TroubleKind::MissingNode, node, text }])
-        },
-    )
+/// The troubles of a node that is silent or stalled.
+fn of_node(index: NodeIndex, cluster: &Cluster) -> Vec<Trouble> {
+    let node = &cluster.nodes()[index];
+    let (kind, words) = match node.stall {
+        _ if node.in_handshake() => return Vec::new(),
+        _ if node.is(NodeFlags::FAILING) => (TroubleKind::MissingNode, "does not answer".into()),
+        Some(obstacle) => {
+            let kind = match obstacle {
+                Obstacle::Disk => TroubleKind::FailingDisk,
+                Obstacle::Script => TroubleKind::BusyScript,
+                Obstacle::Replicas => TroubleKind::NoService,
+            };
+            (kind, format!("commits no writes, because {}", obstacle.reason()))
+        }
+        None => return Vec::new(),
+    };
+    let (name, node) = (name(node), Some(node.id));
+    let mut troubles = vec![Trouble { kind, node, text: format!("{name} {words}.") }];
+    if kind != TroubleKind::NoService && cluster.routing.owns_slots(index) {
+        let text = format!("The shard of {name} has no working primary.");
+        troubles.push(Trouble { kind: TroubleKind::NoService, node, text });
+    }
+    troubles
 }
 
 /// `None` if the node is forgotten or silent, because its last message is then out of date.

@@ -118,15 +118,12 @@ impl Core {
         let Some(cluster) = self.cluster.as_deref() else { return };
         let has_primary = cluster.nodes().my_primary().is_some_and(|it| !it.is(NodeFlags::FAILING));
         let rewrite_fails = self.config.appendonly && self.aof.rewrites().has_failed;
-        let serves = cluster.has_slots() && cluster.role.has_lease(clock::now_ms());
-        let refusal = || self.quorum().write_error().or_else(|| self.quorum().ack_error());
         let checks = [
             (Symptom::AofFails, self.aof.error().is_some() || rewrite_fails),
             (Symptom::SnapshotFails, self.snapshots.figures().has_failed),
             (Symptom::NodesConfFails, cluster.store.has_failed()),
-            (Symptom::BusyScript, self.scripts.busy().is_some()),
             (Symptom::Unlinked, has_primary && self.replication.lacks_primary()),
-            (Symptom::FewReplicas, serves && refusal().is_some()),
+            (Symptom::FewReplicas, cluster.has_slots() && self.quorum().write_error().is_some()),
             (Symptom::Loading, cluster.has_slots() && self.is_loading()),
         ];
         let own = checks.into_iter().filter_map(|(it, is_present)| is_present.then_some(it));

@@ -356,7 +356,8 @@ fn the_nodes_of_a_cluster_are_listed() {
 
 #[test]
 fn figures_keys_and_troubles_of_other_nodes_need_rights() {
-    let members = start_cluster(2, &[("busy-reply-threshold", "1")]);
+    let members =
+        start_cluster(2, &[("busy-reply-threshold", "1"), ("cluster-node-timeout", "2000")]);
     let (address, mut other) = (open_http(&members[0]), members[1].connect());
     let shows = |words: &str| get(address, "/nodes", "").1.contains(words);
     other.run("SET {a}secret 1");
@@ -364,7 +365,7 @@ fn figures_keys_and_troubles_of_other_nodes_need_rights() {
     members[0].connect().run("ACL SETUSER default resetkeys ~public*");
     assert!(shows("used-memory") && !shows("{a}secret"));
     other.send(&["EVAL", "while true do end", "0"]);
-    let is_seen = poll(PATIENCE, || shows("is blocked by a script").then_some(())).is_some();
+    let is_seen = poll(PATIENCE, || shows("a script is busy").then_some(())).is_some();
     assert_eq!(members[1].connect().ask("SCRIPT KILL"), "OK");
     assert!(is_seen);
     members[0].connect().run("ACL SETUSER default allkeys -cluster|autopilot");

@@ -91,7 +91,9 @@ fn the_symptoms_of_a_node_are_seen_without_a_planner() {
 
         scenario.order(0, "CONFIG SET min-replicas-to-ack 1");
         expect(&scenario, "broken_promise", &format!("{name} has too few members"));
-        expect(&scenario, "no_service", &format!("{name} refuses writes"));
+        expect(&scenario, "no_service", &format!("{name} commits no writes"));
+        scenario.order(0, "CONFIG SET min-replicas-to-write 1");
+        expect(&scenario, "no_service", &format!("{name} has too few replicas"));
         assert!(!scenario.call(1, "CLUSTER INFO").to_string().contains("autopilot_state"));
     });
 }
