@@ -172,7 +172,7 @@ fn of_node(index: NodeIndex, cluster: &Cluster) -> Vec<Trouble> {
             let kind = match obstacle {
                 Obstacle::Disk => TroubleKind::FailingDisk,
                 Obstacle::Script => TroubleKind::BusyScript,
-                Obstacle::Replicas => TroubleKind::NoService,
+                Obstacle::Peers => TroubleKind::NoService,
             };
             (kind, format!("commits no writes, because {}", obstacle.reason()))
         }

@@ -15,7 +15,13 @@ fn sends_slots(ctx: &Context<'_>) -> bool {
     ctx.core.snapshots.purpose() == Some(Purpose::Slots)
 }
 
+/// A cluster node that waits for a full copy has data only in its files, so they must stay.
+fn check_data(ctx: &Context<'_>) -> Result<(), Error> {
+    if ctx.core.cluster.is_some() && ctx.core.lacks_data() { Err(Error::Loading) } else { Ok(()) }
+}
+
 pub fn save(ctx: &mut Context<'_>) -> Result<(), Error> {
+    check_data(ctx)?;
     if ctx.core.snapshots.is_saving() || sends_slots(ctx) {
         return Err(Error::err(IN_PROGRESS));
     }
@@ -33,6 +39,7 @@ pub fn bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
     if options.remaining() > 0 {
         return Err(Error::Syntax);
     }
+    check_data(ctx)?;
     if ctx.core.snapshots.is_saving() {
         return Err(Error::err(IN_PROGRESS));
     }
@@ -67,6 +74,7 @@ fn cancel_bgsave(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn bgrewriteaof(ctx: &mut Context<'_>) -> Result<(), Error> {
+    check_data(ctx)?;
     let must_wait = ctx.core.snapshots.is_saving() || sends_slots(ctx) || !ctx.is_alone();
     if ctx.core.aof.is_rewriting() {
         return Err(Error::err("Background append only file rewriting already in progress"));

@@ -67,7 +67,7 @@ impl EventLoop {
 
     /// Begins a save that clients wait for: first for SYNC, then for BGSAVE SCHEDULE.
     fn start_wanted_save(&mut self, core: &mut Core) {
-        if !core.snapshots.is_idle() {
+        if !core.snapshots.is_idle() || core.replication.lacks_data() {
             return;
         }
         self.replicate(core, Replication::start_wanted_snapshot);

@@ -446,10 +446,11 @@ impl<Id: Copy + Ord> Shard<Id> {
         if self.confirmed_max.is_none() && status.position.is_some_and(|it| it.term == self.term) {
             self.confirmed_max = status.position.max(self.position);
         }
-        let old = self.grant.filter(|old| old.term == asked.term).unwrap_or(asked);
+        let earlier = self.grant.filter(|old| old.term == asked.term);
+        let old = earlier.unwrap_or(asked);
         let primary_until_ms = old.primary_until_ms.max(asked.primary_until_ms);
         let ms = old.ms.max(asked.ms);
         self.grant = Some(Grant { primary_until_ms, ms, ..asked });
-        self.save_lease(ms - now_ms);
+        self.save_lease(ms - now_ms, earlier.is_none());
     }
 }

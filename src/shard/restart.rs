@@ -32,10 +32,11 @@ impl<Id: Copy + Ord> Shard<Id> {
         }
     }
 
-    /// Saves how long the next run must wait for a lease that ends in `left_ms`. A lease that is
-    /// only a little shorter than the saved one is not worth a save.
-    pub(super) fn save_lease(&mut self, left_ms: u64) {
-        if left_ms > self.saved.lease_ms || left_ms < self.saved.lease_ms / 2 {
+    /// Saves how long the next run must wait for a lease that ends in `left_ms`. The time shrinks
+    /// only with the first lease of a term, because a stalled primary asks for short leases, and
+    /// the disks may be full then.
+    pub(super) fn save_lease(&mut self, left_ms: u64, is_first: bool) {
+        if left_ms > self.saved.lease_ms || is_first && left_ms < self.saved.lease_ms / 2 {
             self.change().lease_ms = left_ms;
         }
     }

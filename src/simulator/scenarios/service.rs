@@ -114,7 +114,9 @@ fn a_replaced_primary_aborts_its_script_and_keeps_nothing_of_it() {
         (1..3).for_each(|node| scenario.order(node, "CONFIG SET repl-diskless-sync-delay 2"));
         let reply = scenario.run_script(0, 3 * TIMEOUT, seed % 4 >= 2);
         assert!(reply.is_none_or(|reply| reply.is_error()));
-        assert_eq!(scenario.try_call(0, "DBSIZE"), None, "the node shows data without a copy");
+        for request in ["SAVE", "BGSAVE", "BGREWRITEAOF", "DBSIZE"] {
+            assert_eq!(scenario.try_call(0, request), None, "{request} works without a copy");
+        }
         let primary = scenario.wait_for_service(&[1, 2], TIMEOUT);
         if seed % 2 == 1 {
             // The files have the log up to the script, so the node continues with them.
