@@ -119,6 +119,10 @@ impl SlotUsage {
         }
         let elapsed_ms = now_ms - self.began_ms;
         self.sampled_ms = self.sampled_ms.or((elapsed_ms >= SAMPLING_MS).then_some(elapsed_ms));
+        // A failover group has no slots to measure, and needs only the hot keys.
+        if !keyspace.is_cluster() {
+            self.position = None;
+        }
         let slice = Slice::begin(if self.is_urgent { SLICE_US.1 } else { SLICE_US.0 });
         while let Some(position) = self.position
             && !slice.is_over()

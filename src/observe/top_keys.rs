@@ -77,6 +77,8 @@ pub struct KeyWatch {
     search: Option<Search>,
     /// When the last search has ended.
     searched_ms: Option<u64>,
+    /// When a question last found the measurement incomplete.
+    measuring_ms: u64,
     keys: TopKeys,
 }
 
@@ -97,8 +99,13 @@ impl KeyWatch {
         {
             self.keys.hottest = last.hottest_keys().take(TOP_KEYS).map(top_key).collect();
         }
-        usage.take_if(|it| it.is_complete() && now_ms - it.began_ms >= RENEW_MS);
-        usage.get_or_insert_with(|| SlotUsage::begin(commands, now_ms));
+        // The planner needs complete measurements of all primaries at the same time.
+        usage.take_if(|it| {
+            it.is_complete() && now_ms - it.began_ms.max(self.measuring_ms) >= RENEW_MS
+        });
+        if !usage.get_or_insert_with(|| SlotUsage::begin(commands, now_ms)).is_complete() {
+            self.measuring_ms = now_ms;
+        }
         self.keys.clone()
     }
 
