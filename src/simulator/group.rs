@@ -150,7 +150,9 @@ fn two_restarted_replicas_go_on_without_their_primary() {
         (0..3).for_each(|node| simulated::crash(node, Crash::Kill));
         group.run_until("the end", ms(PATIENCE_MS), || (0..3).all(|node| group.has_ended(node)));
         (1..3).for_each(|node| group.start_and_load(node));
-        let serves = |node| group.call(node, "INCR key").to_string() == "2";
+        let serves = |node| {
+            group.block_on(super::ask(node, "INCR key")).is_ok_and(|it| it.to_string() == "2")
+        };
         group.run_until("a write", ms(3 * TIMEOUT_MS), || (1..3).any(serves));
     });
 }

@@ -111,13 +111,15 @@ fn a_replaced_primary_aborts_its_script_and_keeps_nothing_of_it() {
         let scenario =
             Scenario::formed(seed, 1, 2, &format!("{directives}\nbusy-reply-threshold 1"));
         scenario.order(0, "SET {b}string0 old");
-        (1..3).for_each(|node| scenario.order(node, "CONFIG SET repl-diskless-sync-delay 2"));
+        // With a wrong password, the node gets no copy.
+        scenario.order(0, "CONFIG SET masterauth wrong");
         let reply = scenario.run_script(0, 3 * TIMEOUT, seed % 4 >= 2);
         assert!(reply.is_none_or(|reply| reply.is_error()));
         for request in ["SAVE", "BGSAVE", "BGREWRITEAOF", "DBSIZE"] {
             assert_eq!(scenario.try_call(0, request), None, "{request} works without a copy");
         }
         let primary = scenario.wait_for_service(&[1, 2], TIMEOUT);
+        scenario.order(0, "CONFIG SET masterauth ''");
         if seed % 2 == 1 {
             // The files have the log up to the script, so the node continues with them.
             scenario.stop(0, Crash::Kill);

@@ -195,6 +195,9 @@ fn only_an_operator_lowers_the_replicas_to_ack() {
         assert_eq!(scenario.try_call(primary, "SET {b}alone 1"), None);
 
         scenario.repair_network();
+        scenario.converge();
+        // The replicas may have replaced the stalled primary.
+        let primary = scenario.owner(slot_of("b")).expect("the shard has a primary");
         scenario.order(primary, "CONFIG SET min-replicas-to-ack 0");
         let has_none = || !scenario.cluster(primary, |it| it.role.has_members());
         scenario.run_until("the end of the members", PATIENCE, has_none);
