@@ -241,6 +241,9 @@ impl Timeline {
             _ if has_request || cluster.settings.has_seeds() || settings.auto_balance => {
                 let reason = if cluster.electorate().reaches_majority() {
                     "no planner reaches this node"
+                } else if cluster.settings.is_group() {
+                    "most voters are down, out of reach, or have another cluster-name or \
+                     cluster-secret: see the server log"
                 } else {
                     "most voters are down, out of reach, or have another cluster-name or \
                          cluster-secret: see the server log. Only if their primaries are lost, \

@@ -220,6 +220,15 @@ fn a_node_in_a_busy_script_sends_clients_to_the_next_sentinel() {
 }
 
 #[test]
+fn ckquorum_counts_no_node_with_a_full_disk() {
+    let group = start(1);
+    simulated::host(2, |host| host.disk.capacity = Some(0));
+    group.call(0, "SET key 2");
+    group.run_for(ms(2 * TIMEOUT_MS));
+    assert!(sentinel(&group, 1, "CKQUORUM").is_error());
+}
+
+#[test]
 fn ckquorum_counts_the_members_that_a_successor_needs() {
     let group = start(1);
     assert!(sentinel(&group, 1, "CKQUORUM").to_string().starts_with("OK 3 usable"));

@@ -79,11 +79,12 @@ impl Group<'_> {
     /// Why the nodes that this node hears could not elect a successor without `primary`.
     pub fn obstacle_to_failover(&self, primary: NodeIndex, now_ms: u64) -> Option<&'static str> {
         let electorate = Electorate::new(self.nodes, self.routing, &self.role.shard);
-        let remains = |node| node != primary && self.hears(node, now_ms);
+        let remains =
+            |node| node != primary && self.hears(node, now_ms) && self.nodes[node].stall.is_none();
         let answers = |id| self.nodes.find(&id).is_some_and(remains);
         let may_lead = |node| remains(node) && !self.nodes[node].is(NodeFlags::NOFAILOVER);
         if !electorate.shard_votes() || !electorate.elects(remains) {
-            Some("The nodes beside the primary are no majority")
+            Some("The working nodes beside the primary are no majority")
         } else if !self.role.pacemaker.could_go_on(&self.role.shard, answers) {
             Some("Too few members beside the primary have all their data (min-replicas-to-ack)")
         } else if !self.nodes.replicas_of(primary).any(may_lead) {
