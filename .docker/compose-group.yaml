@@ -17,7 +17,8 @@ x-node: &node
             --cluster-secret, "${CLUSTER_SECRET:?see the top of the file}",
             --cluster-preferred-endpoint-type, hostname,
             --cluster-seeds, redis-1, redis-2, redis-3, --cluster-bootstrap-nodes, "3",
-            --cluster-node-timeout, "5000", --min-replicas-to-ack, majority, --appendonly, "yes"]
+            --cluster-node-timeout, "5000", --min-replicas-to-ack, majority,
+            --appendonly, "yes", --appendfsync, always]
   read_only: true
   mem_limit: 512m
   restart: unless-stopped

@@ -95,7 +95,7 @@ spec:
                  --cluster-announce-hostname, $(POD).redis-group.$(NAMESPACE).svc.cluster.local,
                  --cluster-announce-ip, $(POD_IP), --cluster-preferred-endpoint-type, hostname,
                  --cluster-bootstrap-nodes, "3", --cluster-node-timeout, "5000",
-                 --min-replicas-to-ack, majority, --appendonly, "yes"]
+                 --min-replicas-to-ack, majority, --appendonly, "yes", --appendfsync, always]
           env:
             - name: CLUSTER_SECRET
               valueFrom: {secretKeyRef: {name: redis-group, key: cluster-secret}}

@@ -95,7 +95,7 @@ spec:
                  --cluster-announce-hostname, $(POD).redis.$(NAMESPACE).svc.cluster.local,
                  --cluster-announce-ip, $(POD_IP), --cluster-preferred-endpoint-type, hostname,
                  --cluster-bootstrap-nodes, "9", --cluster-replicas-per-shard, "2",
-                 --cluster-node-timeout, "5000", --min-replicas-to-ack, majority,
+                 --cluster-node-timeout, "5000", --min-replicas-to-ack, majority, --appendfsync, always,
                  --cluster-auto-balance, "yes", --availability-zone, $(MACHINE),
                  --appendonly, "yes", --http-port, "8080"]
           env:

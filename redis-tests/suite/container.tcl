@@ -284,7 +284,7 @@ test "the file for nine pods differs from the one for six only in its shards" ou
         regsub -all -line {^#.*\n|^.*--(cluster-bootstrap-nodes|min-replicas-to-ack),.*\n} [docker_file $file] ""
     }]
     assert_equal {*}$objects
-    assert_match "*nodes 9 *per-shard 2 *to-ack majority *" [options_in kubernetes-nine.yaml redis-0 127.0.1.1]
+    assert_match "*nodes 9 *per-shard 2*to-ack majority *" [options_in kubernetes-nine.yaml redis-0 127.0.1.1]
 }
 
 test "the nodes of a StatefulSet form a cluster, and find each other after a restart" ours {
