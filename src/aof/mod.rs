@@ -243,6 +243,11 @@ impl Aof {
         self.error
     }
 
+    /// Whether the first base is on its way, and no attempt has failed.
+    pub fn expects_base(&self) -> bool {
+        self.status() == Status::WaitsForBase && !self.rewrites.has_failed
+    }
+
     /// Whether only a rewrite can make the files complete again.
     pub fn is_lost(&self) -> bool {
         matches!(&self.state, State::On(appender) if appender.writer.is_lost())

@@ -68,7 +68,10 @@ impl Core {
         if let Some(script) = &self.scripts.running {
             return Writes::Busy { for_ms: script.elapsed_ms() };
         }
-        if self.clients.pause().mode().is_some() || self.copied().is_loading || self.lacks_data() {
+        let copies = self.copied().is_loading
+            || self.lacks_data()
+            || self.is_replica() && self.aof.expects_base();
+        if copies || self.clients.pause().mode().is_some() {
             return Writes::Paused;
         }
         let kept = self.confirmable_offset();

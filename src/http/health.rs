@@ -86,7 +86,11 @@ fn cluster(core: &Core) -> Option<Result<String, String>> {
 fn shard(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
     match cluster.me().is_replica() {
-        true => cluster.members().is_governed().then(|| membership(cluster)),
+        true if !cluster.members().is_governed() => None,
+        true if core.confirmable_offset() == 0 => {
+            Some(Err("this member confirms no writes until its files are complete".into()))
+        }
+        true => Some(membership(cluster)),
         false if !cluster.has_slots() => None,
         false if cluster.role.has_members() => Some(lease(cluster)),
         false => {

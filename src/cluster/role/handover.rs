@@ -88,7 +88,7 @@ impl Role {
         Some(handover)
     }
 
-    /// Asks the best replica to take over. If this replica disappears, asks the next one.
+    /// Asks the best replica to take over. If this replica disappears or stalls, asks the next one.
     fn wait_for_successor(
         &mut self,
         replicas: &[NodeId],
@@ -108,7 +108,7 @@ impl Role {
         // The winner stops replicating before it announces the win. So the asked replica may be
         // missing in `replicas`, and only its link on the bus counts.
         if let Some((id, asked_ms)) = asked
-            && cx.peers.nodes.with_id(&id).is_some_and(answers)
+            && cx.peers.nodes.with_id(&id).is_some_and(|node| answers(node) && node.stall.is_none())
         {
             let is_late = now_ms >= asked_ms + ANSWER_MS && self.paused_for() != Some(id);
             return if is_late {

@@ -149,6 +149,12 @@ impl Role {
     /// At the end of a turn: ends a manual failover that takes too long. If this primary pauses
     /// writes, sends its offset to the replica.
     pub(super) fn check_manual_failover(&mut self, now_ms: u64, cx: &mut Context) {
+        // Without members, only the pause protects the writes from a late win of the replica.
+        let successor = self.paused_for().and_then(|id| cx.peers.nodes.with_id(&id));
+        if self.has_members() && successor.is_some_and(|node| node.stall.is_some()) {
+            log::warn!("Manual failover aborted, because the replica is stalled.");
+            return self.end_manual_failover(cx.out);
+        }
         let Some(manual) = &mut self.manual else { return };
         if manual.until_ms < now_ms {
             log::warn!("Manual failover timed out.");

@@ -45,7 +45,7 @@ impl Obstacle {
 pub enum Writes {
     #[default]
     Commit,
-    /// Writes are held back on purpose: by a pause, or until the data is loaded.
+    /// Writes are held back on purpose: by a pause, or until a copy is loaded and stored.
     Paused,
     /// Writes wait, which is normal as long as `progress` changes.
     Wait { obstacle: Obstacle, progress: u64 },

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{PATIENCE, QUORUM, Scenario, TIMEOUT, slot_of};
+use crate::http::health::readiness;
 use crate::io::simulated::{self, Crash, HostId, Suspended};
 use crate::simulator::faults::busy_script;
 use crate::simulator::{BUS_PORT, Connection, PORT, Reply, address, ask, for_each_seed, ms};
@@ -89,6 +90,33 @@ fn a_pause_and_a_full_memory_are_no_stall() {
             scenario.run_for(4 * TIMEOUT);
             assert!(scenario.is_primary(0), "{request}");
         }
+    });
+}
+
+/// Without an append-only file, the replica notices its disk only when it stands.
+#[test]
+fn a_failover_to_a_replica_with_a_full_disk_ends_early() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 1, 2, &format!("{QUORUM}\nappendonly no"));
+        scenario.fill_disk(1);
+        scenario.order(1, "CLUSTER FAILOVER");
+        scenario.run_for(TIMEOUT / 4);
+        let is_paused = || scenario.cluster(0, |it| it.role.paused_for().is_some());
+        assert!(is_paused());
+        scenario.run_until("the end of the pause", 2 * TIMEOUT, || !is_paused());
+        scenario.wait_for_service(&[0], TIMEOUT);
+    });
+}
+
+#[test]
+fn a_replica_that_writes_its_first_base_is_neither_stalled_nor_ready() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, 1, 2, &format!("{QUORUM}\nappendonly no"));
+        simulated::suspend(1, Suspended::Workers);
+        scenario.order(1, "CONFIG SET appendonly yes");
+        scenario.run_client(2 * TIMEOUT);
+        assert_eq!(scenario.cluster(1, |it| it.me().stall), None);
+        assert_eq!(scenario.inside(1, |it| readiness(&it.core).status()), 503);
     });
 }
 
