@@ -28,8 +28,7 @@
 //! snapshots. A program can run several nodes, also as a cluster ([`Config::cluster`]). For tests,
 //! [`Cluster`] starts a whole cluster.
 //!
-//! The [`guide`] is the manual. [`architecture`] describes how the crate is built. The other
-//! modules are internal.
+//! The [`guide`] is the manual. [`architecture`] describes how the crate is built.
 #![deny(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![warn(missing_docs)]
@@ -38,76 +37,48 @@
 pub mod architecture {}
 pub mod guide;
 
-#[doc(hidden)]
-pub mod acl;
-#[doc(hidden)]
-pub mod aof;
-#[doc(hidden)]
-pub mod autopilot;
-#[doc(hidden)]
-pub mod base;
-#[doc(hidden)]
-pub mod bus;
-#[doc(hidden)]
-pub mod cli;
-#[doc(hidden)]
-pub mod clients;
-#[doc(hidden)]
-pub mod cluster;
-#[doc(hidden)]
-pub mod commands;
-#[doc(hidden)]
-pub mod config;
-#[doc(hidden)]
-pub mod core;
-#[doc(hidden)]
-pub mod data;
-#[doc(hidden)]
-pub mod dispatch;
-#[doc(hidden)]
-pub mod durability;
-#[doc(hidden)]
-pub mod http;
-#[doc(hidden)]
-pub mod io;
-#[doc(hidden)]
-pub mod keyspace;
-#[doc(hidden)]
-pub mod log;
-#[doc(hidden)]
-pub mod memory;
-#[doc(hidden)]
-pub mod migration;
-#[doc(hidden)]
-pub mod observe;
-#[doc(hidden)]
-pub mod planner;
-#[doc(hidden)]
-pub mod process;
-#[doc(hidden)]
-pub mod rdb;
-#[doc(hidden)]
-pub mod replication;
-#[doc(hidden)]
-pub mod resp;
-#[doc(hidden)]
-pub mod scripting;
-#[doc(hidden)]
-pub mod sentinel;
-#[doc(hidden)]
-pub mod server;
-#[doc(hidden)]
-pub mod shard;
+mod acl;
+mod aof;
+mod autopilot;
+mod base;
+mod bus;
+mod cli;
+mod clients;
+mod cluster;
+mod commands;
+mod config;
+mod core;
+mod data;
+mod dispatch;
+mod durability;
+mod http;
+mod io;
+mod keyspace;
+mod log;
+mod memory;
+mod migration;
+mod observe;
+mod planner;
+mod process;
+mod program;
+mod rdb;
+mod replication;
+mod resp;
+mod scripting;
+mod sentinel;
+mod server;
+mod shard;
 #[cfg(test)]
 mod simulator;
+mod slot_map;
+mod snapshot;
 #[doc(hidden)]
-pub mod slot_map;
-#[doc(hidden)]
-pub mod snapshot;
-#[doc(hidden)]
-pub mod value;
+pub mod testing;
+mod value;
 
 pub use config::{Config, SetError};
+#[doc(hidden)]
+pub use program::main;
 pub use server::{Cluster, Handle, Server};
 
 /// Compiles and runs the examples of README.md as tests.

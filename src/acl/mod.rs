@@ -21,7 +21,6 @@ use std::ops::Range;
 
 use slab::Slab;
 
-pub use file::FileErrors;
 pub use log::{Context, Entry, Log, Reason};
 pub use selector::{Access, DbUse, Demand, Denied, KeyUse, Selector};
 pub use user::User;
@@ -165,11 +164,6 @@ impl Acl {
 
     pub fn len(&self) -> usize {
         self.ids.len()
-    }
-
-    /// Always false, because the default user cannot be deleted.
-    pub fn is_empty(&self) -> bool {
-        false
     }
 
     /// A checksum of all users and their rules, for a comparison with other nodes. Only the number

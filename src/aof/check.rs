@@ -235,7 +235,7 @@ impl<I: BufRead, O: Write> Checker<I, O> {
             let before = reader.whole_up_to();
             let (mistake, at) = match reader.next_entry() {
                 Ok(None) => return Ok(None),
-                Ok(Some(Entry::Command(_))) => continue,
+                Ok(Some(Entry::Command)) => continue,
                 Ok(Some(Entry::Annotation(line))) => {
                     if self.is_later(line)? {
                         return Ok(Some(before));

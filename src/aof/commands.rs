@@ -22,7 +22,7 @@ const DIGITS_MAX: usize = 18;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Entry<'a> {
-    Command(Args<'a>),
+    Command,
     /// A line that begins with `#`, without its line end. Most annotations contain the time.
     Annotation(&'a [u8]),
 }
@@ -203,7 +203,7 @@ impl<R: Read> CommandReader<R> {
         let Some((place, kind)) = self.advance(true)? else { return Ok(None) };
         let bytes = &self.buffer[place];
         Ok(Some(match kind {
-            Kind::Command => Entry::Command(Args::new(bytes, &self.spans)),
+            Kind::Command => Entry::Command,
             Kind::Annotation => Entry::Annotation(&bytes[..bytes.len() - LINE_END.len()]),
         }))
     }

@@ -75,7 +75,7 @@ use self::survey::{Ended, Surveys};
 use self::switches::Switches;
 pub use self::symptoms::Symptom;
 use self::symptoms::Symptoms;
-pub use self::troubles::{Trouble, TroubleKind, Troubles};
+pub use self::troubles::{TroubleKind, Troubles};
 pub use self::view::Picture;
 use self::view::Received;
 use crate::base::format;

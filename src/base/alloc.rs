@@ -19,7 +19,7 @@ pub use spare::append_at_most;
 pub use sparse::{FINDS_SPARSE_SLABS, Mover};
 
 #[cfg(feature = "jemalloc")]
-pub use blocks::{Deferral, FreedBlocks, defer_unmapping, take_freed};
+pub use blocks::{defer_unmapping, take_freed};
 #[cfg(feature = "jemalloc")]
 pub use jemalloc::*;
 #[cfg(not(feature = "jemalloc"))]

@@ -65,12 +65,14 @@ impl Rng {
         Rng(seed)
     }
 
+    /// A generator that gives other numbers in each run.
     pub fn from_entropy() -> Self {
         let mut seed = [0u8; 8];
         fill_secret(&mut seed);
         Rng(u64::from_le_bytes(seed))
     }
 
+    /// Returns 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;

@@ -219,10 +219,6 @@ impl Clients {
         self.tokens.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.tokens.is_empty()
-    }
-
     /// Iterates over all clients, the oldest connection first.
     pub fn in_order<'a>(&'a self, running: Option<&'a Client>) -> impl Iterator<Item = &'a Client> {
         self.tokens.iter().filter_map(move |(id, &token)| match running {

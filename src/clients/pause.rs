@@ -78,6 +78,7 @@ impl Pause {
     }
 
     /// Returns when the last pause ends.
+    #[cfg(test)]
     pub fn until_ms(&self) -> Option<u64> {
         self.pauses.iter().flatten().map(|&(_, until_ms)| until_ms).max()
     }

@@ -76,7 +76,7 @@ pub use self::libraries::{Libraries, LibraryTexts};
 use self::ownership::Ownership;
 pub use self::peers::{
     Address, ClusterId, Deployment, Ends, ForClients, HandshakeError, IdentityCheck, Link, LinkId,
-    Links, Node, NodeFlags, NodeIndex, Nodes, Peers, Profile, Signing, Viewer,
+    Node, NodeFlags, NodeIndex, Nodes, Peers, Profile, Signing, Viewer,
 };
 pub use self::redis_rules::Program;
 use self::redis_rules::RedisRules;

@@ -50,6 +50,8 @@ pub mod sort;
 pub mod streams;
 mod string_options;
 pub mod strings;
+#[cfg(test)]
+mod tests;
 mod tracking;
 pub mod transactions;
 mod typed;

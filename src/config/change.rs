@@ -34,7 +34,7 @@ pub enum SetError {
 
 impl SetError {
     /// Refuses a directive. Also used when the node cannot apply a change (see [`Apply::failure`]).
-    pub fn refused(name: impl AsRef<[u8]>, words: impl Into<Message>) -> Self {
+    pub(crate) fn refused(name: impl AsRef<[u8]>, words: impl Into<Message>) -> Self {
         SetError::Refused { name: name.as_ref().to_vec(), words: words.into() }
     }
 }
@@ -103,7 +103,7 @@ pub(super) fn words(directive: &Directive, value: &[u8]) -> Vec<Vec<u8>> {
 
 impl Config {
     /// CONFIG SET: changes all given directives, or none if one is refused.
-    pub fn set_many(
+    pub(crate) fn set_many(
         &mut self,
         pairs: &[(&[u8], &[u8])],
         caller: Caller,
@@ -174,7 +174,7 @@ impl Config {
 
     /// CONFIG GET: the names and values of all directives that match, each name once. `matches`
     /// returns whether a pattern matches a name, ignoring case.
-    pub fn get_matching(
+    pub(crate) fn get_matching(
         &self,
         patterns: &[&[u8]],
         matches: impl Fn(&[u8], &[u8]) -> bool,

@@ -47,13 +47,12 @@ const fn text() -> Text {
 
 macro_rules! directives {
     ($($(#[$doc:meta])* $field:ident: $type:ty = $default:expr => $row:expr;)+) => {
-        /// The configuration: one typed field for each directive, and the settings that are needed
-        /// only at startup.
+        /// The configuration of a node: a value for each directive of `redis.conf`.
         #[derive(Clone, Debug)]
         pub struct Config {
-            $($(#[$doc])* pub $field: $type,)+
+            $($(#[$doc])* pub(crate) $field: $type,)+
             /// Settings that are needed only at startup.
-            pub startup: Startup,
+            pub(crate) startup: Startup,
         }
 
         impl Default for Config {

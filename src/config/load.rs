@@ -100,7 +100,7 @@ impl LoadError {
 impl Config {
     /// Reads all sources. Their values replace the values in this configuration. `stdin` is read
     /// only if `sources` asks for it. Returns messages for the log.
-    pub fn load(
+    pub(crate) fn load(
         &mut self,
         sources: &Sources,
         stdin: &mut dyn Read,
@@ -185,7 +185,7 @@ impl Config {
 
     /// Replaces defaults. `options` has the format of the command line. CONFIG REWRITE compares
     /// with these defaults, so a rewritten file gives the same configuration at the next start.
-    pub fn load_defaults(&mut self, options: &[u8]) -> Result<(), LoadError> {
+    pub(crate) fn load_defaults(&mut self, options: &[u8]) -> Result<(), LoadError> {
         let words = split_args(options).ok_or(LoadError::whole("Unbalanced quotes in defaults"))?;
         let sources = Sources::from_args(&words, Path::new(""));
         if sources.file.is_some() {
@@ -197,7 +197,7 @@ impl Config {
     }
 
     /// Reads the lines of a configuration file.
-    pub fn load_text(&mut self, text: &[u8]) -> Result<Vec<Note>, LoadError> {
+    pub(crate) fn load_text(&mut self, text: &[u8]) -> Result<Vec<Note>, LoadError> {
         let mut loader = Loader::new(self);
         loader.read_text(text, 0)?;
         Ok(loader.into_notes())

@@ -22,35 +22,33 @@ mod seeds;
 mod setting;
 mod special;
 mod startup;
+#[cfg(test)]
+mod tests;
 mod title;
 mod tls;
 pub mod version;
 
 pub(crate) use access::OPEN_BUS;
-pub use change::{Caller, Change, Reaction, SetError};
+pub use change::{Caller, Change, SetError};
 pub use choices::{
     AclPubsubDefault, AppendFsync, Choice, ClusterEndpointType, ClusterSaveBehavior, LogFormat,
     LogLevel, LogTimestampFormat, MaxmemoryPolicy, OomScoreAdj, PropagationErrorBehavior,
-    ProtectedAction, RdbFamily, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData,
-    SanitizeDumpPayload, ShutdownFlags, SlotMetrics, Supervised, SyslogFacility, TlsAuthClients,
-    TlsAuthClientsUser,
+    RdbFamily, RdbVersionCheck, ReplDisklessLoad, ReplicaKeepData, SanitizeDumpPayload,
+    ShutdownFlags, SlotMetrics, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 pub use directive::{Apply, Directive, Flags};
 pub use directives::{Config, DIRECTIVES};
 pub use directory::Directory;
 pub use load::{LoadError, Note, Sources};
 pub use options::absolute_path;
-pub use password::Password;
-pub use rewrite::{debug_lines, rewrite};
+pub use rewrite::debug_lines;
 pub use seeds::Seed;
-pub use special::{
-    BindAddresses, MaxMemory, OomScoreAdjValues, OutputClass, OutputLimit, OutputLimits,
-    Percentiles, ReplicaOf, SavePoint,
-};
+pub use special::{BindAddresses, MaxMemory, OutputClass, OutputLimit, ReplicaOf, SavePoint};
 pub use startup::{Line, Origin, RenameCommand, Startup, UserLine};
 pub use title::process_title;
 
 use std::ffi::OsStr;
+use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -140,6 +138,31 @@ impl Config {
         Ok(self)
     }
 
+    /// Applies lines in the format of `redis.conf`, also `user` and `rename-command`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directive is wrong. The message names its line.
+    pub fn lines(mut self, text: impl AsRef<[u8]>) -> io::Result<Self> {
+        self.load_text(text.as_ref()).map_err(io::Error::other)?;
+        Ok(self)
+    }
+
+    /// Reads arguments as the program does: an optional configuration file, and then options such
+    /// as `--maxmemory 1gb`. The defaults are the program's, too: the node listens on all
+    /// addresses, and saves snapshots.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file cannot be read, or if a directive is wrong. The message names its line.
+    pub fn from_args<A: AsRef<OsStr>>(args: impl IntoIterator<Item = A>) -> io::Result<Self> {
+        let args: Vec<_> = args.into_iter().map(|arg| arg.as_ref().as_bytes().to_vec()).collect();
+        let sources = Sources::from_args(&args, &std::env::current_dir()?);
+        let mut config = Config::default();
+        config.load(&sources, &mut io::stdin()).map_err(io::Error::other)?;
+        Ok(config)
+    }
+
     fn set_before_start(&mut self, name: &[u8], value: &[u8]) -> Result<(), SetError> {
         let found = lookup(name).ok_or_else(|| SetError::Unknown(name.to_vec()))?;
         let split = change::words(found.directive, value);
@@ -155,7 +178,7 @@ impl Config {
     }
 
     /// The path of a file that a directive names. Relative names are relative to `dir`.
-    pub fn path(&self, name: &[u8]) -> PathBuf {
+    pub(crate) fn path(&self, name: &[u8]) -> PathBuf {
         self.dir.join(Path::new(OsStr::from_bytes(name)))
     }
 

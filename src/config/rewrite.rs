@@ -182,7 +182,7 @@ fn known_name(word: &[u8]) -> Option<Vec<u8>> {
 
 impl Config {
     /// CONFIG REWRITE: replaces the text of the file, or creates the file.
-    pub fn rewrite_file(&self, path: &Path, users: &[Vec<u8>]) -> io::Result<()> {
+    pub(crate) fn rewrite_file(&self, path: &Path, users: &[Vec<u8>]) -> io::Result<()> {
         let text = rewrite(&read_old_file(path)?, self, users);
         if text.len() > CONFIG_BYTES_MAX {
             // The next start would refuse the file.
@@ -193,7 +193,7 @@ impl Config {
 
     /// Like `rewrite_file`, but writes every directive that has a value (DEBUG
     /// CONFIG-REWRITE-FORCE-ALL).
-    pub fn rewrite_file_in_full(&self, path: &Path, users: &[Vec<u8>]) -> io::Result<()> {
+    pub(crate) fn rewrite_file_in_full(&self, path: &Path, users: &[Vec<u8>]) -> io::Result<()> {
         disk::overwrite(path, &new_text(&read_old_file(path)?, self, users, Selection::All))
     }
 }

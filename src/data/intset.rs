@@ -195,7 +195,8 @@ impl Intset {
         match self.as_bytes()[0] {
             2 => Width::Two,
             4 => Width::Four,
-            _ => Width::Eight,
+            8 => Width::Eight,
+            _ => unreachable!("the header was checked"),
         }
     }
 

@@ -37,12 +37,15 @@ bitflags! {
         const PUBSUB = 1 << 4;
         /// Refused in scripts.
         const NOSCRIPT = 1 << 5;
+        /// May wait for another client.
         const BLOCKING = 1 << 6;
         /// Allowed while the data set is loading.
         const LOADING = 1 << 7;
         /// Allowed on a replica without a valid link to its primary.
         const STALE = 1 << 8;
+        /// MONITOR does not show it.
         const SKIP_MONITOR = 1 << 9;
+        /// Never appears in the slow log.
         const SKIP_SLOWLOG = 1 << 10;
         /// In a cluster: runs as if the client had sent ASKING before.
         const ASKING = 1 << 11;
@@ -59,9 +62,11 @@ bitflags! {
         const PROTECTED = 1 << 16;
         /// Refused during an asynchronous load.
         const NO_ASYNC_LOADING = 1 << 17;
+        /// Refused in a transaction.
         const NO_MULTI = 1 << 18;
         /// The legacy range does not cover all keys. Derived from the key specs, never declared.
         const MOVABLEKEYS = 1 << 19;
+        /// Allowed while a script runs too long.
         const ALLOW_BUSY = 1 << 20;
         /// Uses keys that are not among its arguments (RANDOMKEY, SCAN). Not shown by COMMAND INFO.
         const TOUCHES_ARBITRARY_KEYS = 1 << 21;
@@ -238,7 +243,7 @@ pub enum Group {
 }
 
 impl Group {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Group::Generic => "generic",
             Group::String => "string",
@@ -301,19 +306,22 @@ pub struct Command {
     /// If positive, the exact number of arguments, including the name and the word of a subcommand.
     /// If negative, the minimum number.
     pub arity: i32,
-    pub handler: Handler,
+    pub(crate) handler: Handler,
+    /// What the gates must know of the command.
     pub flags: Flags,
     /// The categories that the flags do not imply. `acl_categories` returns all categories.
     declared_categories: Categories,
+    /// Which arguments are keys, and how the command uses them.
     pub keys: &'static [KeySpec],
     /// The keys as one range, for old clients. It may not cover all keys.
     pub legacy_range: KeyRange,
     /// Finds the keys that `keys` cannot describe.
-    pub find_keys: Option<FindKeys>,
-    pub destination_db: Option<FindDb>,
+    pub(crate) find_keys: Option<FindKeys>,
+    pub(crate) destination_db: Option<FindDb>,
     /// Index of an argument that is usually looked up in the value of the first key, such as a hash
     /// field. The element is prefetched. 0 if there is no such argument.
     pub element: usize,
+    /// Which arguments are channels.
     pub channels: Channels,
     /// `None` if the keys and the flags imply the databases. `databases` returns them in any case.
     declared_reach: Option<Reach>,
@@ -321,6 +329,7 @@ pub struct Command {
     pub tips: &'static [&'static str],
     /// The version of Redis that introduced the command.
     pub since: &'static str,
+    /// The family that COMMAND DOCS names.
     pub group: Group,
     /// The purpose of the command in one line.
     pub summary: &'static str,
@@ -328,6 +337,7 @@ pub struct Command {
     pub syntax: &'static str,
     /// The time complexity. Empty if not declared.
     pub complexity: &'static str,
+    /// Set if clients should use another command.
     pub deprecated: Option<Deprecated>,
     /// Whether the command is only for the server's own use (`syscmd`).
     pub internal: bool,
@@ -338,7 +348,7 @@ pub struct Command {
 /// Declares a command: first `Command::new(…)`, then one call per property. All calls run at
 /// compile time.
 impl Command {
-    pub const fn new(full_name: &'static str, arity: i32, handler: Handler) -> Self {
+    pub(crate) const fn new(full_name: &'static str, arity: i32, handler: Handler) -> Self {
         Command {
             full_name,
             arity,
@@ -365,11 +375,11 @@ impl Command {
     }
 
     /// Creates a command that can only be called with a subcommand.
-    pub const fn container(name: &'static str, subcommands: &'static [Command]) -> Self {
+    pub(crate) const fn container(name: &'static str, subcommands: &'static [Command]) -> Self {
         Command::new(name, -2, container).subcommands(subcommands)
     }
 
-    pub const fn flags(mut self, flags: &[Flags]) -> Self {
+    pub(crate) const fn flags(mut self, flags: &[Flags]) -> Self {
         let mut i = 0;
         while i < flags.len() {
             self.flags = self.flags.union(flags[i]);
@@ -379,7 +389,7 @@ impl Command {
     }
 
     /// Adds categories that the flags do not imply.
-    pub const fn categories(mut self, categories: &[Categories]) -> Self {
+    pub(crate) const fn categories(mut self, categories: &[Categories]) -> Self {
         let mut i = 0;
         while i < categories.len() {
             self.declared_categories = self.declared_categories.union(categories[i]);
@@ -389,7 +399,7 @@ impl Command {
     }
 
     /// Sets the key specs, and derives the legacy range and MOVABLEKEYS from them.
-    pub const fn keys(mut self, keys: &'static [KeySpec]) -> Self {
+    pub(crate) const fn keys(mut self, keys: &'static [KeySpec]) -> Self {
         self.keys = keys;
         let (range, movable) = keyspec::legacy_range(keys);
         self.legacy_range = range;
@@ -400,68 +410,72 @@ impl Command {
     }
 
     /// Sets the argument that is looked up in the value of the first key.
-    pub const fn element(mut self, index: usize) -> Self {
+    pub(crate) const fn element(mut self, index: usize) -> Self {
         self.element = index;
         self
     }
 
-    pub const fn find_keys(mut self, find_keys: FindKeys) -> Self {
+    pub(crate) const fn find_keys(mut self, find_keys: FindKeys) -> Self {
         self.find_keys = Some(find_keys);
         self
     }
 
-    pub const fn destination_db(mut self, find_db: FindDb) -> Self {
+    pub(crate) const fn destination_db(mut self, find_db: FindDb) -> Self {
         self.destination_db = Some(find_db);
         self
     }
 
-    pub const fn channels(mut self, channels: Channels) -> Self {
+    pub(crate) const fn channels(mut self, channels: Channels) -> Self {
         self.channels = channels;
         self
     }
 
-    pub const fn reach(mut self, reach: Reach) -> Self {
+    pub(crate) const fn reach(mut self, reach: Reach) -> Self {
         self.declared_reach = Some(reach);
         self
     }
 
-    pub const fn tips(mut self, tips: &'static [&'static str]) -> Self {
+    pub(crate) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
         self
     }
 
-    pub const fn since(mut self, since: &'static str, group: Group) -> Self {
+    pub(crate) const fn since(mut self, since: &'static str, group: Group) -> Self {
         self.since = since;
         self.group = group;
         self
     }
 
-    pub const fn summary(mut self, summary: &'static str) -> Self {
+    pub(crate) const fn summary(mut self, summary: &'static str) -> Self {
         self.summary = summary;
         self
     }
 
-    pub const fn syntax(mut self, syntax: &'static str) -> Self {
+    pub(crate) const fn syntax(mut self, syntax: &'static str) -> Self {
         self.syntax = syntax;
         self
     }
 
-    pub const fn complexity(mut self, complexity: &'static str) -> Self {
+    pub(crate) const fn complexity(mut self, complexity: &'static str) -> Self {
         self.complexity = complexity;
         self
     }
 
-    pub const fn deprecated(mut self, since: &'static str, replaced_by: &'static str) -> Self {
+    pub(crate) const fn deprecated(
+        mut self,
+        since: &'static str,
+        replaced_by: &'static str,
+    ) -> Self {
         self.deprecated = Some(Deprecated { since, replaced_by });
         self
     }
 
-    pub const fn internal(mut self) -> Self {
+    pub(crate) const fn internal(mut self) -> Self {
         self.internal = true;
         self
     }
 
-    pub const fn subcommands(mut self, subcommands: &'static [Command]) -> Self {
+    pub(crate) const fn subcommands(mut self, subcommands: &'static [Command]) -> Self {
         self.subcommands = subcommands;
         self
     }
@@ -474,6 +488,7 @@ impl Command {
         self.full_name.split_once('|').map_or(self.full_name, |(_, word)| word)
     }
 
+    /// Whether the first argument chooses a subcommand, as in CONFIG GET.
     pub fn is_container(&self) -> bool {
         !self.subcommands.is_empty()
     }
@@ -543,6 +558,7 @@ impl Command {
         self.flags.contains(Flags::PUBSUB) && self.is_routed()
     }
 
+    /// Whether any call of the command can name a key.
     pub fn may_have_keys(&self) -> bool {
         self.find_keys.is_some() || self.keys.iter().any(KeySpec::is_key)
     }

@@ -8,7 +8,7 @@ use super::registry::Table;
 use crate::clients::Client;
 use crate::core::{Actor, CommandId, Core, Unit};
 use crate::keyspace::Key;
-use crate::resp::{Args, Error, Output};
+use crate::resp::{Args, Output};
 
 /// The parameters of a handler. The fields are public, so that a handler can borrow the keyspace
 /// and the reply separately.
@@ -82,11 +82,6 @@ impl<'a> Context<'a> {
 
     pub fn is_in_script(&self) -> bool {
         matches!(self.unit.actor, Actor::Script(_))
-    }
-
-    /// Writes an error reply. The handler may continue.
-    pub fn reply_error(&mut self, error: &Error) {
-        super::execute::reply_error(self.core, self.client, error);
     }
 }
 

@@ -30,6 +30,6 @@ pub mod syntax;
 pub mod transaction;
 
 pub use command::Command;
-pub use context::{CallEnv, Context, EventLoop};
+pub use context::{Context, EventLoop};
 pub use cursor::Cursor;
 pub use registry::{Registered, Table};

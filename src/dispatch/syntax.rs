@@ -102,7 +102,9 @@ impl ArgumentType {
 /// One argument, as COMMAND DOCS describes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
+    /// As COMMAND DOCS shows it.
     pub name: Cow<'static, str>,
+    /// What a client writes at this place.
     pub kind: ArgumentType,
     /// The text in usage lines. Empty for blocks and choices.
     pub display: Cow<'static, str>,
@@ -110,9 +112,13 @@ pub struct Argument {
     pub token: Option<&'static str>,
     /// The index of the key spec that finds the argument.
     pub key_spec: Option<usize>,
+    /// The version that has added the argument, if the command is older.
     pub since: Option<&'static str>,
+    /// The version from which clients should avoid the argument.
     pub deprecated_since: Option<&'static str>,
+    /// Whether a call may leave the argument out.
     pub optional: bool,
+    /// Whether a call may repeat the argument.
     pub multiple: bool,
     /// Whether each repetition needs the token.
     pub multiple_token: bool,
@@ -139,6 +145,7 @@ pub struct BadSyntax {
     pub rest: &'static str,
 }
 
+/// Parses the syntax that a command declares.
 pub fn arguments_of(command: &Command) -> Result<Vec<Argument>, BadSyntax> {
     parse(command.syntax, command.keys.len())
 }

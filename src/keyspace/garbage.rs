@@ -67,12 +67,6 @@ impl Garbage {
             Some(Contents::Value(_) | Contents::Kept(_)) | None => &[],
         }
     }
-
-    /// Frees the garbage on the calling thread and counts it as freed. Dropping the garbage does
-    /// the same.
-    pub fn free(self) {
-        drop(self);
-    }
 }
 
 impl Drop for Garbage {

@@ -629,6 +629,7 @@ impl Keyspace {
 
     /// Sets a key to an integer and keeps its expiry. Returns whether the key existed. Otherwise
     /// like [`Keyspace::set`].
+    #[cfg(test)]
     pub fn set_int(&mut self, db: usize, key: &Key<'_>, n: i64) -> bool {
         self.set(db, key, NewValue::Int(n), Expiry::Keep).is_some()
     }

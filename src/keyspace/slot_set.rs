@@ -68,6 +68,7 @@ impl SlotSet {
         old
     }
 
+    #[cfg(test)]
     pub fn clear(&mut self) {
         self.0.fill(0);
     }

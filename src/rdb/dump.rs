@@ -105,7 +105,8 @@ pub enum Checksum {
 mod tests {
     use super::*;
     use crate::base::text::from_hex;
-    use crate::rdb::{Corrupt, VERSION_MAX, VERSION_VALKEY};
+    use crate::rdb::version::VERSION_MAX;
+    use crate::rdb::{Corrupt, VERSION_VALKEY};
     use crate::value::{NewValue, Record};
     use proptest::prelude::*;
 

@@ -36,9 +36,7 @@ use std::fmt;
 pub use opcode::module_name;
 pub(crate) use output::Output;
 pub use unsupported::Unsupported;
-pub use version::{
-    Dialect, Family, VERSION, VERSION_FIELD_EXPIRY, VERSION_MAX, VERSION_OLDER, VERSION_VALKEY,
-};
+pub use version::{Dialect, Family, VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, VERSION_VALKEY};
 
 use crate::base::lzf;
 use crate::value::hash::Limits as HashLimits;

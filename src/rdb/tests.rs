@@ -7,8 +7,9 @@ use std::sync::mpsc::{Sender, channel};
 use proptest::prelude::*;
 
 use super::reader::{Checksum, Damage, Item, Reader};
+use super::version::VERSION_MAX;
 use super::writer::{Collector, FileOptions, FileWriter, Form, Part, Parts};
-use super::{Corrupt, Dialect, ReadLimits, VERSION_MAX, opcode};
+use super::{Corrupt, Dialect, ReadLimits, opcode};
 use crate::base::crc64;
 use crate::base::text::from_hex;
 use crate::keyspace::snapshot::{Accesses, Room, Step};

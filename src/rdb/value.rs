@@ -92,7 +92,7 @@ impl Encoding {
             ValueRef::Stream(stream) => match Form::of(stream) {
                 Form::Released => Encoding::Stream5,
                 Form::Idempotency => Encoding::Stream4,
-                _ => Encoding::Stream3,
+                Form::Entries | Form::Counters | Form::ActiveTimes => Encoding::Stream3,
             },
             ValueRef::Zset(zset) if zset.listpack().is_some() => Encoding::ZsetListpack,
             ValueRef::Zset(_) => Encoding::Zset2,
@@ -244,7 +244,8 @@ pub(super) fn begin_table(out: &mut impl Output, key: &[u8], outline: &Outline, 
     string::write(out, key);
     match outline.kind {
         Type::Hash => hash::begin_fields(out, outline.len, expiries),
-        _ => length::write(out.bytes(), outline.len as u64),
+        Type::Set | Type::Zset => length::write(out.bytes(), outline.len as u64),
+        Type::String | Type::List | Type::Stream => unreachable!("it is no table"),
     }
 }
 

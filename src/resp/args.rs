@@ -169,11 +169,6 @@ impl<'a> Args<'a> {
         (first.min(args.len())..args.len()).map(move |i| args.at(i))
     }
 
-    /// Returns the total length of all arguments in bytes.
-    pub fn bytes(&self) -> usize {
-        self.iter_from(0).map(<[u8]>::len).sum()
-    }
-
     /// Returns a number that is not smaller than [`Args::bytes`], without a loop.
     #[inline]
     pub fn bytes_bound(&self) -> usize {
@@ -182,9 +177,9 @@ impl<'a> Args<'a> {
 
     /// Returns arguments that outlive the query buffer. Blobs are shared, all other arguments are
     /// copied.
-    pub fn to_owned(&self) -> OwnedArgs {
+    pub fn to_owned(self) -> OwnedArgs {
         let mut owned = OwnedArgs::EMPTY;
-        owned.append(*self);
+        owned.append(self);
         owned
     }
 }

@@ -23,7 +23,6 @@ pub enum Error {
     /// An expiry time overflows or is not positive. Holds the command name in lower case.
     InvalidExpire(Cow<'static, str>),
     DbIndexOutOfRange,
-    InvalidDbIndex,
     SameObject,
     /// Wrong number of arguments. Holds the full name of the command (`config|get`).
     WrongArity(Cow<'static, str>),
@@ -166,7 +165,6 @@ impl fmt::Display for Error {
             Error::FloatOverflow => "ERR increment would produce NaN or Infinity",
             Error::StringTooLong => "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
             Error::DbIndexOutOfRange => "ERR DB index is out of range",
-            Error::InvalidDbIndex => "ERR invalid DB index",
             Error::SameObject => "ERR source and destination objects are the same",
             Error::NoAuth => "NOAUTH Authentication required.",
             Error::WrongPass => "WRONGPASS invalid username-password pair or user is disabled.",

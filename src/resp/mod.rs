@@ -9,6 +9,8 @@ pub mod outgoing;
 pub mod output;
 pub mod reply;
 pub mod request;
+#[cfg(test)]
+mod tests;
 
 pub use args::{Arg, Args, ArgsList, Blob, OwnedArgs, Span, blob_bytes};
 pub use command::{command_bytes, write_command};
@@ -17,4 +19,4 @@ pub use growth::{Overflow, ReplyLimits};
 pub use outgoing::Outgoing;
 pub use output::Output;
 pub use reply::{Deferred, Protocol, Reply, encode_push, write_header};
-pub use request::{Batch, Limits, Parser, Progress, ProtocolError, Sender};
+pub use request::{Batch, Limits, Parser, ProtocolError, Sender};

@@ -42,4 +42,3 @@ pub use host::{Host, Refusal, Tick};
 pub use raise::NO_MEMORY;
 pub use run::{Failure, Finished, ScriptArgs};
 pub use state::{Busy, Kill, RunningScript, Scripts};
-pub use to_reply::ReturnedError;

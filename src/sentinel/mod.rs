@@ -16,7 +16,7 @@
 mod describe;
 mod events;
 
-pub use events::{Event, Events};
+pub use events::Events;
 
 use crate::cluster::{Cluster, EndpointType, Node, NodeFlags, NodeIndex, Standing, Viewer};
 

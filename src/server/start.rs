@@ -165,7 +165,7 @@ impl Server {
 
     /// Like [`Server::run`], for a process that ends afterwards. To save time, the keys are not
     /// freed.
-    pub fn run_to_exit(mut self) -> io::Result<i32> {
+    pub(crate) fn run_to_exit(mut self) -> io::Result<i32> {
         let ended = self.node.run();
         self.node.core.keyspace.leak_all();
         ended

@@ -112,10 +112,9 @@ use std::mem::take;
 
 pub use self::commands::{Command, Reason, Refusal};
 pub use self::formats::{
-    Answer, End, Entry, Gossip, Keys, Kind, Message, Move, Question, Record, Saved, Terms, Version,
-    View,
+    Answer, End, Entry, Gossip, Keys, Kind, Message, Question, Record, Saved, Terms, Version, View,
 };
-pub use self::ranges::{Ranges, SLOTS, Slots, Span};
+pub use self::ranges::{Ranges, Slots, Span};
 use self::rules::Decision;
 pub use self::slot::{Migration, Route, Status};
 use self::slot::{Slot, Work};
@@ -297,12 +296,6 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         })
     }
 
-    /// The slots whose keys the primary deletes at its own pace. Then call
-    /// [`SlotMap::on_trimmed`].
-    pub fn discarded(&self) -> Slots {
-        self.slots.select(Slot::is_discarded)
-    }
-
     /// The slots that this shard has given away, and whose take it does not know. A flush must
     /// wait, because the owner may lack the keys (invariant 10).
     pub fn spared(&self) -> Slots {
@@ -364,7 +357,7 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.announce(&entry.records.filter_map(|record| record.version));
     }
 
-    /// The primary has deleted all keys of some [discarded](SlotMap::discarded) slots.
+    /// The primary has deleted all keys of some [discarded](Keys::Discarded) slots.
     pub fn on_trimmed(&mut self, slots: &Slots, cx: &Context<'_, Id>) {
         let trimmed = self.slots.within(slots).select(Slot::is_discarded);
         self.decide(&trimmed, cx, |it, ()| it.slot.record.keys = Keys::Unstamped);

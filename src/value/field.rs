@@ -236,6 +236,7 @@ impl Field {
     }
 
     /// Returns the address of the field. It identifies the field until the field is reallocated.
+    #[cfg(test)]
     pub fn address(&self) -> usize {
         self.ptr.as_ptr().addr()
     }

@@ -191,14 +191,6 @@ impl Hash {
         0
     }
 
-    /// Returns the listpack of alternating fields and values. Returns `None` for other encodings.
-    pub fn listpack(&self) -> Option<&Listpack> {
-        match self.repr() {
-            Repr::Listpack(pairs) => Some(pairs),
-            Repr::Triplets(_) | Repr::Table(_) => None,
-        }
-    }
-
     /// Returns the listpack of fields, values and expiries. Returns `None` for other encodings.
     pub fn triplets(&self) -> Option<&Listpack> {
         match self.repr() {
@@ -299,6 +291,7 @@ impl Hash {
 
     /// Visits about `count` fields and returns the next cursor, or 0 at the end, like
     /// [`hashtable::Table::scan`]. Visits all fields of a listpack at once.
+    #[cfg(test)]
     pub fn scan<'a>(
         &'a self,
         cursor: u64,

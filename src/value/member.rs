@@ -101,6 +101,7 @@ impl Member {
     }
 
     /// Returns the address of the member, which identifies it.
+    #[cfg(test)]
     pub fn address(&self) -> usize {
         self.ptr.addr().get()
     }

@@ -128,17 +128,6 @@ impl Value {
         }
     }
 
-    pub fn encoding(&self) -> Encoding {
-        match self {
-            Value::String(_) => Encoding::Raw,
-            Value::List(list) => list.encoding(),
-            Value::Set(set) => set.encoding(),
-            Value::Hash(hash) => hash.encoding(),
-            Value::Stream(_) => Encoding::Stream,
-            Value::Zset(zset) => zset.encoding(),
-        }
-    }
-
     pub fn heap_bytes(&self) -> usize {
         match self {
             Value::String(text) => text.heap_bytes(),
@@ -239,7 +228,7 @@ impl<'a> Place<'a> {
             ValueRef::Hash(fields) => fields.prefetch_bucket(hash),
             ValueRef::Set(members) => members.prefetch_bucket(hash),
             ValueRef::Zset(members) => members.prefetch_bucket(hash),
-            _ => {}
+            ValueRef::Int(_) | ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) => {}
         }
         Some(Place { value, hash })
     }
@@ -251,7 +240,7 @@ impl<'a> Place<'a> {
             ValueRef::Hash(fields) => fields.prefetch_entry(self.hash),
             ValueRef::Set(members) => members.prefetch_entry(self.hash),
             ValueRef::Zset(members) => members.prefetch_entry(self.hash),
-            _ => {}
+            ValueRef::Int(_) | ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) => {}
         }
     }
 }

@@ -262,7 +262,10 @@ impl Record {
     /// Whether the value has allocations of its own.
     #[inline]
     pub fn is_boxed(&self) -> bool {
-        !matches!(self.form(), Form::Int | Form::Inline)
+        match self.form() {
+            Form::Int | Form::Inline => false,
+            Form::Text | Form::List | Form::Set | Form::Hash | Form::Stream | Form::Zset => true,
+        }
     }
 
     /// The capacity in bytes of a string that has its own allocation. `None` for other values.
@@ -662,7 +665,8 @@ impl Record {
             4 => Form::Set,
             5 => Form::Hash,
             6 => Form::Stream,
-            _ => Form::Zset,
+            7 => Form::Zset,
+            _ => unreachable!("a record has the number of a form"),
         }
     }
 

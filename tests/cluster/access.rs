@@ -15,8 +15,8 @@ const SECRET: (&str, &str) = ("cluster-secret", "a secret of the whole cluster")
 const REASON: &str = "the cluster bus must be closed";
 
 fn start(dir: &Path, text: &str, more: &[(&str, impl AsRef<[u8]>)]) -> Result<(), String> {
-    let mut config = Config::default().port(0).cluster(dir).expect("a directory");
-    config.load_text(text.as_bytes()).map_err(|it| String::from_utf8(it.report()).unwrap())?;
+    let config = Config::default().port(0).cluster(dir).expect("a directory");
+    let config = config.lines(text).map_err(|error| error.to_string())?;
     Server::bind(configure(config, more)).map(drop).map_err(|error| error.to_string())
 }
 
@@ -44,8 +44,8 @@ fn no_command_leaves_only_the_bus_open() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users.acl");
     fs::write(&file, "").unwrap();
-    let mut config = Config::default().port(0).cluster(dir.path()).unwrap();
-    config.load_text(b"cluster-seeds 127.0.0.1\naclfile users.acl").unwrap();
+    let config = Config::default().port(0).cluster(dir.path()).unwrap();
+    let config = config.lines("cluster-seeds 127.0.0.1\naclfile users.acl").unwrap();
     let node = crate::common::Node::with(config);
     let mut admin = node.connect();
     fs::write(&file, "user default on >word +@all").unwrap();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
 use crate::common::{PATIENCE, wait_until};
 use redis_rust::Server;
-use redis_rust::base::rng::Rng;
+use redis_rust::testing::Rng;
 
 /// Enables DEBUG.
 const DEBUG: (&str, &str) = ("enable-debug-command", "yes");

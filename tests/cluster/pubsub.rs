@@ -3,11 +3,15 @@
 
 use crate::common::cluster::{Member, start_cluster};
 use crate::common::{Client, wait_until};
-use redis_rust::keyspace::Slot;
+
+/// The slot of a channel without a hash tag.
+fn slot_of(channel: &str) -> u16 {
+    crc16::State::<crc16::XMODEM>::calculate(channel.as_bytes()) % 16_384
+}
 
 /// The member that serves a channel, and another member.
 fn owner_of<'a>(members: &'a [Member], channel: &str) -> (&'a Member, &'a Member) {
-    let slot = usize::from(Slot::of_key(channel.as_bytes()).0);
+    let slot = usize::from(slot_of(channel));
     let index = slot * members.len() / 16_384;
     (&members[index], &members[(index + 1) % members.len()])
 }
@@ -41,7 +45,7 @@ fn the_owner_of_a_slot_serves_its_shard_channels() {
     let mut subscriber = owner.connect().resp3();
     let subscribed = "push[\"ssubscribe\", \"c\", (integer) 1]";
     subscriber.expect(&[("SSUBSCRIBE c", subscribed)]);
-    let moved = format!("MOVED {} 127.0.0.1:{}", Slot::of_key(b"c").0, owner.port());
+    let moved = format!("MOVED {} 127.0.0.1:{}", slot_of("c"), owner.port());
     let mut stranger = other.connect();
     for line in ["SSUBSCRIBE c", "SPUBLISH c m", "SUNSUBSCRIBE c"] {
         assert_eq!(stranger.run(line).error(), moved, "{line}");
@@ -88,7 +92,7 @@ fn expect_end(client: &mut Client, channels: &[&str]) {
 fn subscribers_are_notified_when_their_slot_moves() {
     let members = start_cluster(2, &[]);
     let (owner, other) = owner_of(&members, "c");
-    let slot = Slot::of_key(b"c").0;
+    let slot = slot_of("c");
     let mut client = subscriber_of_a_slot(owner);
     let (id, mine) = (other.id(), owner.id());
     assert_eq!(other.connect().ask(&format!("CLUSTER SETSLOT {slot} IMPORTING {mine}")), "OK");
@@ -105,7 +109,7 @@ fn subscribers_are_notified_when_their_slot_moves() {
 
 #[test]
 fn subscribers_are_notified_when_no_node_serves_their_slot() {
-    let slot = Slot::of_key(b"c").0;
+    let slot = slot_of("c");
     let deletions = [format!("CLUSTER DELSLOTS {slot}"), "CLUSTER FLUSHSLOTS".into()];
     for deletion in deletions.iter().map(String::as_str).chain(["CLUSTER RESET"]) {
         let members = start_cluster(1, &[]);
@@ -129,7 +133,7 @@ fn a_subscriber_that_deletes_its_slot_is_notified_after_the_reply() {
 fn a_directive_allows_shard_channels_while_the_cluster_is_down() {
     let member = Member::start(&[]);
     let mut client = member.connect();
-    let slot = Slot::of_key(b"c").0;
+    let slot = slot_of("c");
     assert_eq!(client.ask(&format!("CLUSTER ADDSLOTS {slot}")), "OK");
     assert_eq!(member.cluster_info("cluster_state"), "fail");
     assert_eq!(client.ask("SPUBLISH c m"), "(integer) 0");

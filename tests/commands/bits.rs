@@ -2,7 +2,6 @@
 //! how a change affects expiry and watched keys.
 
 use crate::common::{Node, Reply};
-use redis_rust::Config;
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -49,7 +48,7 @@ fn single_bits() {
         ("GETRANGE n 0 3", "\"023\\x00\""),
         ("UNLINK n big", "(integer) 2"),
     ]);
-    let node = Node::with(Config { proto_max_bulk_len: 1 << 20, ..Config::default() });
+    let node = Node::configured(&[("proto-max-bulk-len", "1mb")]);
     let mut client = node.connect();
     client.expect(&[
         ("SETBIT b 8388607 1", "(integer) 0"),

@@ -1,8 +1,6 @@
 //! DUMP and RESTORE over a socket: payloads, options, errors and their order.
 
 use crate::common::{Client, Node, Reply};
-use redis_rust::Config;
-use redis_rust::config::{MaxmemoryPolicy, ProtectedAction};
 
 const BAD_PAYLOAD: &str = "(error) ERR DUMP payload version or checksum are wrong";
 const BUSY: &str = "(error) BUSYKEY Target key name already exists.";
@@ -79,8 +77,7 @@ fn time_to_live() {
 
 #[test]
 fn errors_have_the_order_of_redis() {
-    let debug = ProtectedAction::Yes;
-    let node = Node::with(Config { enable_debug_command: debug, ..Config::default() });
+    let node = Node::configured(&[("enable-debug-command", "yes")]);
     let mut client = node.connect();
     client.run("SET k v");
     let payload = dump(&mut client, "k");
@@ -141,8 +138,7 @@ fn idletime_and_freq_are_restored() {
     assert_eq!(restore(&mut client, "b", "0", &payload, "FREQ 100"), "OK");
     assert!(client.run("OBJECT IDLETIME b").int() < 10);
 
-    let config = Config { maxmemory_policy: MaxmemoryPolicy::AllkeysLfu, ..Config::default() };
-    let counting = Node::with(config);
+    let counting = Node::configured(&[("maxmemory-policy", "allkeys-lfu")]);
     let mut client = counting.connect();
     assert_eq!(restore(&mut client, "a", "0", &payload, "FREQ 100"), "OK");
     assert_eq!(client.ask("OBJECT FREQ a"), "(integer) 100");
@@ -171,8 +167,7 @@ fn restore_aborts_a_watching_transaction_and_counts_as_a_change() {
 fn a_packed_set_may_have_a_member_twice() {
     const REPEATING: &[u8] =
         b"\x14\x10\x10\0\0\0\x03\0\x81a\x02\x81b\x02\x81a\x02\xff\x0b\0\0\0\0\0\0\0\0\0";
-    let config = Config { enable_debug_command: ProtectedAction::Yes, ..Config::default() };
-    let node = Node::with(config);
+    let node = Node::configured(&[("enable-debug-command", "yes")]);
     let mut client = node.connect();
     client.expect(&[
         ("DEBUG SET-SKIP-CHECKSUM-VALIDATION 1", "OK"),

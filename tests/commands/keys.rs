@@ -3,8 +3,6 @@
 use std::collections::BTreeSet;
 
 use crate::common::{Client, Node, Reply, values, wait_until};
-use redis_rust::Config;
-use redis_rust::config::MaxmemoryPolicy;
 
 #[test]
 fn finding_and_deleting_keys() {
@@ -252,12 +250,7 @@ fn object_describes_values() {
 
 #[test]
 fn object_under_an_lfu_policy() {
-    let config = Config {
-        maxmemory: redis_rust::config::MaxMemory::Bytes(1 << 30),
-        maxmemory_policy: MaxmemoryPolicy::AllkeysLfu,
-        ..Config::default()
-    };
-    let node = Node::with(config);
+    let node = Node::configured(&[("maxmemory", "1gb"), ("maxmemory-policy", "allkeys-lfu")]);
     let mut client = node.connect();
     client.run("SET k 1");
     assert_eq!(client.ask("OBJECT FREQ k"), "(integer) 5");

@@ -3,7 +3,7 @@
 //! replies.
 
 use crate::common::{Client, Node, Reply, wait_until};
-use redis_rust::config::Config;
+use redis_rust::Config;
 
 /// Commands with the events that each of them publishes.
 const OF_REDIS: &str = include_str!("../data/keyspace-events-7.2.tsv");

@@ -7,7 +7,6 @@ mod big_values;
 mod bits;
 mod blocking;
 mod busy_scripts;
-mod command_table;
 mod debugger;
 mod dump;
 mod geo;

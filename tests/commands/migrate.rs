@@ -11,8 +11,6 @@ use std::time::{Duration, Instant};
 use crate::common::cluster::start_cluster;
 use crate::common::program::{free_port, loopback};
 use crate::common::{Client, Node, Reply, wait_until};
-use redis_rust::Config;
-use redis_rust::config::Password;
 
 /// The error of Redis if the target does not listen.
 const REFUSED: &str = "(error) IOERR error or timeout writing to target instance";
@@ -120,8 +118,7 @@ fn arguments_are_checked_in_the_order_of_redis() {
 
 #[test]
 fn passwords_are_sent_but_not_logged() {
-    let config = Config { requirepass: Password::Plain(b"secret".to_vec()), ..Config::default() };
-    let (source, target) = (Node::start(), Node::with(config));
+    let (source, target) = (Node::start(), Node::configured(&[("requirepass", "secret")]));
     let (mut here, mut there) = (source.connect(), target.connect());
     here.run("CONFIG SET slowlog-log-slower-than 0");
     there.run("AUTH secret");
@@ -184,8 +181,7 @@ fn migrate_works_in_transactions() {
 
 #[test]
 fn migrate_connects_from_the_configured_address() {
-    let config = Config { bind_source_addr: Some(b"127.0.0.2".to_vec()), ..Config::default() };
-    let (source, target) = (Node::with(config), Node::start());
+    let (source, target) = (Node::configured(&[("bind-source-addr", "127.0.0.2")]), Node::start());
     let (mut here, mut there) = (source.connect(), target.connect());
     here.run("SET k v");
     assert_eq!(migrate(&mut here, target.address(), "k 0 5000"), "OK");

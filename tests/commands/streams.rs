@@ -2,16 +2,9 @@
 //! are those of Redis 7.2.6.
 
 use crate::common::Node;
-use redis_rust::Config;
-use redis_rust::config::ProtectedAction;
 
 fn node() -> Node {
-    let debug = ProtectedAction::Yes;
-    Node::with(Config {
-        enable_debug_command: debug,
-        stream_node_max_entries: 4,
-        ..Config::default()
-    })
+    Node::configured(&[("enable-debug-command", "yes"), ("stream-node-max-entries", "4")])
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Strings over a socket: replies in both protocols.
 
 use crate::common::{Node, Reply, wait_until};
-use redis_rust::Config;
 
 #[test]
 fn set_and_its_options() {
@@ -175,8 +174,7 @@ fn parts_of_strings() {
 
 #[test]
 fn strings_stay_below_the_limit() {
-    let config = Config { proto_max_bulk_len: 1 << 20, ..Config::default() };
-    let node = Node::with(config);
+    let node = Node::configured(&[("proto-max-bulk-len", "1mb")]);
     let mut client = node.connect();
     let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)";
     client.expect(&[

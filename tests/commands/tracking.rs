@@ -2,7 +2,7 @@
 //! of CLIENT TRACKING, and the tracking table.
 
 use crate::common::{Client, Node, Reply, wait_until};
-use redis_rust::config::Config;
+use redis_rust::Config;
 
 /// The invalidation message for keys.
 fn stale(keys: &[&str]) -> String {

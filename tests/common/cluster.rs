@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use redis_rust::config::Config;
+use redis_rust::Config;
 use redis_rust::{Handle, Server};
 use tempfile::TempDir;
 

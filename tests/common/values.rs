@@ -3,14 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use redis_rust::Config;
-use redis_rust::config::ProtectedAction;
-
 use super::{Client, Node, Reply, number, wait_until};
 
 /// A node with DEBUG enabled.
 pub fn debug_node() -> Node {
-    Node::with(Config { enable_debug_command: ProtectedAction::Yes, ..Config::default() })
+    Node::configured(&[("enable-debug-command", "yes")])
 }
 
 /// One value of a real server, as DUMP returns it.

@@ -13,7 +13,7 @@ use crate::common::values::from_hex;
 /// we print the offset in the file.
 const VECTORS: &str = include_str!("../data/check-rdb-7.2.tsv");
 
-fn run(args: &[&str]) -> Output {
+pub fn run(args: &[&str]) -> Output {
     Command::new(PROGRAM).arg0("/usr/bin/redis-check-rdb").args(args).output().expect("a program")
 }
 

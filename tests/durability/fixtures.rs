@@ -1,12 +1,10 @@
 //! RDB files of Redis servers, with the server's description of every key. Each file is loaded,
 //! compared key by key, saved, and loaded again.
 
-use std::fs::{self, File};
-use std::io;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::common::{Client, Node, config_in};
-use redis_rust::rdb::check;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -64,8 +62,8 @@ fn there_and_back(server: &str) {
             compare(&mut client, &expected, &format!("{what}, reloaded"));
             client.expect(&[("SAVE", "OK")]);
             running.stop();
-            let good = check::check("dump.rdb", File::open(&file), 0, io::sink());
-            assert!(good.expect("a sink accepts all output"), "{what}");
+            let checked = crate::check_rdb::run(&[&file.to_string_lossy()]);
+            assert!(checked.status.success(), "{what}");
         }
     }
 }

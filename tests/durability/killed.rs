@@ -8,7 +8,7 @@ use std::path::Path;
 
 use crate::common::program::Program;
 use crate::common::{Client, Reply, encode_line, wait_until};
-use redis_rust::base::rng::Rng;
+use redis_rust::testing::Rng;
 
 /// Write `n` uses the type `n % TYPES` and the name `n / TYPES % NAMES`.
 const TYPES: u64 = 6;

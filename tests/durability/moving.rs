@@ -2,14 +2,13 @@
 //! `tests/data/moving`: after the commands of `before.txt`, a rewrite of the append-only file, and
 //! the commands of `after.txt`. `expected.txt` is their reply to `describe.lua`.
 
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::common::program::exchange;
 use crate::common::replica::Replica;
 use crate::common::values::from_hex;
 use crate::common::{Client, Node, config_in, configure, field, wait_until};
-use redis_rust::rdb::check;
 use redis_rust::{Config, Server};
 use tempfile::TempDir;
 
@@ -245,10 +244,9 @@ fn restore_names_an_unsupported_type_and_never_skips_it() {
 #[test]
 fn the_check_of_a_file_lists_unsupported_keys() {
     let report = |server: &str| {
-        let mut report = Vec::new();
-        let is_good = check::check("", File::open(data(server).join("dump.rdb")), 0, &mut report);
-        assert!(is_good.expect("a vector accepts all output"), "{server}");
-        let report = String::from_utf8(report).expect("text");
+        let checked = crate::check_rdb::run(&[&data(server).join("dump.rdb").to_string_lossy()]);
+        assert!(checked.status.success(), "{server}");
+        let report = String::from_utf8(checked.stdout).expect("text");
         let listed = report.lines().filter_map(|line| line.strip_prefix("[unsupported] "));
         listed.map(String::from).collect::<Vec<_>>()
     };

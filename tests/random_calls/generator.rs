@@ -3,11 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use redis_rust::base::crc64;
-use redis_rust::base::rng::Rng;
-use redis_rust::dispatch::Command;
-use redis_rust::dispatch::command::Flags;
-use redis_rust::dispatch::syntax::{self, Argument, ArgumentType};
+use redis_rust::testing::{Argument, ArgumentType, Command, Flags, Rng, arguments_of, checksum};
 
 use crate::common::values::from_hex;
 use crate::values::{self, KINDS, Kind};
@@ -77,7 +73,7 @@ impl Generator {
         let digits = lines.filter_map(|line| line.rsplit('\t').next());
         let payloads = digits.filter(|digits| digits.len() <= 2 * PAYLOAD_BYTES_MAX).map(from_hex);
         let syntax = |command: &Command| {
-            (command.full_name, &*syntax::arguments_of(command).expect("a valid syntax").leak())
+            (command.full_name, &*arguments_of(command).expect("a valid syntax").leak())
         };
         Generator {
             rng: Rng::seeded(seed),
@@ -146,7 +142,7 @@ impl Generator {
             payload[at] =
                 *self.pick(&[0, 1, 2, 3, 127, 255, old.wrapping_add(1), old.wrapping_sub(1)]);
         }
-        payload.extend(crc64::checksum(&payload).to_le_bytes());
+        payload.extend(checksum(&payload).to_le_bytes());
         payload
     }
 

@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use redis_rust::dispatch::Command;
-use redis_rust::dispatch::command::Group;
+use redis_rust::testing::{Command, Group};
 
 use crate::common::Reply;
 use crate::generator::Call;

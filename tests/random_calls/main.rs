@@ -23,8 +23,7 @@ mod values;
 
 use std::ops::Range;
 
-use redis_rust::commands::FAMILIES;
-use redis_rust::dispatch::Command;
+use redis_rust::testing::{Command, FAMILIES};
 
 /// Returns all commands and subcommands that have a handler.
 fn commands() -> impl Iterator<Item = &'static Command> {

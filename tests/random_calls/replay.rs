@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use redis_rust::dispatch::Command;
-use redis_rust::dispatch::command::{Flags, Group};
+use redis_rust::testing::{Command, Flags, Group};
 use tempfile::TempDir;
 
 use crate::common::values::changes;

@@ -1,9 +1,7 @@
 //! The keys and values of random calls. The sets are small, so that calls meet the data of earlier
 //! calls.
 
-use redis_rust::dispatch::Command;
-use redis_rust::dispatch::command::Group;
-use redis_rust::dispatch::syntax::{Argument, ArgumentType};
+use redis_rust::testing::{Argument, ArgumentType, Command, Group};
 
 /// The keys for one group of commands.
 pub struct Kind {

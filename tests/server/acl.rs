@@ -7,14 +7,11 @@ use crate::common::program::{Program, log_in as server_log};
 use crate::common::{Client, Node, Reply, wait_until};
 use proptest::prelude::*;
 use proptest::sample::select;
-use redis_rust::base::text::repr;
-use redis_rust::config::Sources;
+use redis_rust::testing::repr;
 use redis_rust::{Config, Server};
 
 fn node(lines: &str) -> Node {
-    let mut config = Config::default();
-    config.load_text(lines.as_bytes()).unwrap();
-    Node::with(config)
+    Node::with(Config::default().lines(lines).unwrap())
 }
 
 fn log_in(node: &Node, name: &str) -> Client {
@@ -60,8 +57,7 @@ fn a_start_refuses_invalid_users_without_showing_passwords() {
         ("user alice >secret (+get", "Unmatched parenthesis"),
     ];
     for (lines, words) in refused {
-        let mut config = Config::default().port(0);
-        config.load_text(lines.as_bytes()).unwrap();
+        let config = Config::default().port(0).lines(lines).unwrap();
         let error = Server::bind(config).err().expect(lines).to_string();
         assert!(error.contains(words) && !error.contains("secret"), "{error}");
     }
@@ -177,11 +173,11 @@ fn rule() -> impl Strategy<Value = Vec<u8>> {
 
 /// Starts a node from `redis.conf` in a directory, with these lines as options.
 fn start_from(dir: &Path, options: &str) -> Node {
-    let file = Some(dir.join("redis.conf"));
-    let options = format!("dir {}\nsave ''\n{options}", dir.display()).into_bytes();
-    let mut config = Config::default();
-    config.load(&Sources { file, stdin: false, options }, &mut std::io::empty()).unwrap();
-    Node::with(config)
+    let dir = dir.display();
+    let lines = format!("dir {dir}\nsave ''\n{options}");
+    let options = lines.lines().filter(|line| !line.is_empty()).map(|line| format!("--{line}"));
+    let args = [format!("{dir}/redis.conf")].into_iter().chain(options);
+    Node::with(Config::from_args(args).unwrap())
 }
 
 /// The rules of all users, and some decisions that follow from the rules.

@@ -140,9 +140,8 @@ fn error_codes_and_names_of_clients_are_limited() {
 fn a_percentage_of_memory_is_shown_in_bytes_and_saved_as_a_percentage() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("redis.conf");
-    let mut config = Config::default();
-    config.startup.config_file = Some(path.clone());
-    let node = Node::with(config);
+    std::fs::write(&path, format!("dir {}", dir.path().display())).unwrap();
+    let node = Node::with(Config::from_args([&path]).unwrap());
     let mut client = node.connect();
     client.expect(&[("MULTI", "OK"), ("CONFIG SET maxmemory 80%", "QUEUED")]);
     client.run("CONFIG GET maxmemor?");

@@ -11,7 +11,7 @@ use crate::common::program::{Program, free_port, log_in};
 use crate::common::tls::{Authority, TlsStream, answers, ask, connect_plain};
 use crate::common::{Node, number, wait_until};
 use proptest::prelude::*;
-use redis_rust::config::Config;
+use redis_rust::Config;
 use rustls::pki_types::CertificateDer;
 
 /// A node with a port for TLS.

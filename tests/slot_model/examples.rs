@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use crate::Id;
 use crate::shared::fingerprint;
 use crate::slot_map::{
-    Command, Context, Peer, Ranges, Reason, Refusal, Route, SLOTS, Saved, SlotMap, Slots, Span,
+    Command, Context, Peer, Ranges, Reason, Refusal, Route, Saved, SlotMap, Slots, Span,
 };
 
 fn slots(first: u16, last: u16) -> Slots {
@@ -90,7 +90,7 @@ fn cluster() -> (Primary, Primary) {
 #[test]
 fn ranges_behave_like_an_array() {
     // The edges of the spans lie close together, and at both ends of the slots.
-    let edges = [0, 1, 2, 3, 4, 5, 6, SLOTS - 3, SLOTS - 2, SLOTS - 1];
+    let edges = [0, 1, 2, 3, 4, 5, 6, 16_381, 16_382, 16_383];
     let pick = |seed: (u32, u32), count: usize| fingerprint(&seed) as usize % count;
     for round in 0..200 {
         let (mut ranges, mut array) = (Ranges::default(), [None; 10]);

@@ -399,7 +399,9 @@ impl Node {
 
     /// Deletes discarded keys. Returns whether the slot was discarded.
     fn trim(&mut self) -> bool {
-        let discarded = self.map.discarded();
+        let discarded = self.map.statuses(&Slots::all()).select(|it| {
+            it.keys == Keys::Discarded && !matches!(it.migration, Some(Migration::Import(_)))
+        });
         if discarded.is_empty() || !self.map.is_primary() {
             return false;
         }

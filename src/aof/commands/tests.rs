@@ -29,28 +29,14 @@ impl Read for Drops<'_> {
 type Outcome = (Vec<Vec<Vec<u8>>>, Option<(Mistake, u64)>, u64);
 
 fn read(bytes: &[u8], step: usize) -> Outcome {
-    let mut reader = CommandReader::new(Drops(bytes, step), 0);
-    let mut commands = Vec::new();
-    let mistake = loop {
-        match reader.next_entry() {
-            Ok(Some(Entry::Command(args))) => {
-                commands.push(args.iter_from(0).map(<[u8]>::to_vec).collect());
-            }
-            Ok(Some(Entry::Annotation(_))) => {}
-            Ok(None) => break None,
-            Err(ReadError::Mistake { mistake, at, .. }) => break Some((mistake, at)),
-            Err(ReadError::Io(error)) => panic!("{error}"),
-        }
-    };
-    (commands, mistake, reader.whole_up_to())
+    read_in_batches(bytes, step, 1)
 }
 
-/// Like `read`, but in batches.
-fn read_in_batches(bytes: &[u8], step: usize) -> Outcome {
+fn read_in_batches(bytes: &[u8], step: usize, size: usize) -> Outcome {
     let mut reader = CommandReader::new(Drops(bytes, step), 0);
     let mut commands = Vec::new();
     let mistake = loop {
-        match reader.next_commands(3) {
+        match reader.next_commands(size) {
             Ok(batch) if batch.is_end() => break None,
             Ok(batch) => commands
                 .extend(batch.iter().map(|args| args.iter_from(0).map(<[u8]>::to_vec).collect())),
@@ -155,7 +141,7 @@ fn a_long_argument_leaves_no_big_buffer() {
     let long = encode(&[b"SET".to_vec(), vec![b'x'; 3_000_000]]);
     let bytes = [&*long, &encode(&[b"PING".to_vec()])].concat();
     let mut reader = CommandReader::new(&*bytes, 0);
-    assert!(matches!(reader.next_entry(), Ok(Some(Entry::Command(args))) if args.len() == 2));
+    assert!(matches!(reader.next_entry(), Ok(Some(Entry::Command))));
     assert!(reader.buffer.capacity() < 2 * long.len() + CHUNK_BYTES);
     assert!(matches!(reader.next_entry(), Ok(Some(_))));
     assert!(matches!(reader.next_entry(), Ok(None)));
@@ -182,7 +168,7 @@ proptest! {
             ends.push(bytes.len());
         }
         prop_assert_eq!(read(&bytes, step), (commands.clone(), None, bytes.len() as u64));
-        prop_assert_eq!(read_in_batches(&bytes, step), read(&bytes, step));
+        prop_assert_eq!(read_in_batches(&bytes, step, 3), read(&bytes, step));
         let cut = cut.index(bytes.len());
         let whole = ends.iter().rposition(|&end| end <= cut).expect("0 is an end");
         bytes.truncate(cut);

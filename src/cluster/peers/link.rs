@@ -103,10 +103,12 @@ impl Links {
         self.by_id.iter().map(|(&id, link)| (id, link))
     }
 
+    #[cfg(test)]
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }

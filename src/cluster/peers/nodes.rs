@@ -147,11 +147,6 @@ impl Nodes {
         self.slab.len()
     }
 
-    /// Never true after the start, because the table contains this node.
-    pub fn is_empty(&self) -> bool {
-        self.slab.is_empty()
-    }
-
     /// All nodes, in order of their index.
     pub fn iter(&self) -> impl Iterator<Item = (NodeIndex, &Node)> {
         self.slab.iter().map(|(index, node)| (NodeIndex(index as u16), node))

@@ -74,6 +74,7 @@ impl<V: Clone> IdMap<V> {
         self.len
     }
 
+    #[cfg(test)]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }

@@ -14,9 +14,9 @@ mod tests;
 
 use std::sync::Arc;
 
-pub use id::{Id, IdText};
+pub use id::Id;
 pub use id_map::IdMap;
-pub use node::{Entry, Fields, Limits, Node, Parts};
+pub use node::{Entry, Limits, Node, Parts};
 use node::{Walk, WalkBack};
 
 use crate::base::alloc::{Mover, size_class};

@@ -262,10 +262,6 @@ impl<'a> Entry<'a> {
         self.fields
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.fields == 0
-    }
-
     #[inline]
     pub fn fields(&self) -> Fields<'a> {
         Fields {

@@ -47,8 +47,9 @@ impl Source {
             6 => Source::HttpListener(number),
             7 => Source::PrimaryLink,
             8 => Source::Signals,
+            9 => Source::Waker,
             10 => Source::Export,
-            _ => Source::Waker,
+            _ => unreachable!("each token comes from a source"),
         }
     }
 

@@ -163,7 +163,7 @@ fn memory_that_the_helper_will_free_counts_as_free() {
     assert_eq!(keyspace.stats().evicted_keys, 0);
     keyspace.flush(None, Free::Lazily);
     assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), Evicted::StillRunning);
-    keyspace.take_garbage().into_iter().for_each(Garbage::free);
+    keyspace.take_garbage().into_iter().for_each(drop);
     assert_eq!(evict(&mut keyspace, policy, 4 * FREE_NOW_BYTES_MAX), Evicted::Failed);
 }
 

@@ -280,7 +280,7 @@ fn garbage_is_counted_until_it_is_freed() {
     assert_eq!(keyspace.flush(None, Free::Lazily), 1000);
     assert_eq!((keyspace.lazyfree_pending_objects(), keyspace.lazyfreed_objects()), (1000, 0));
     let garbage = keyspace.take_garbage();
-    std::thread::spawn(move || garbage.into_iter().for_each(Garbage::free)).join().unwrap();
+    std::thread::spawn(move || garbage.into_iter().for_each(drop)).join().unwrap();
     assert_eq!((keyspace.lazyfree_pending_objects(), keyspace.lazyfreed_objects()), (0, 1000));
     keyspace.reset_stats();
     assert_eq!(keyspace.lazyfreed_objects(), 0);

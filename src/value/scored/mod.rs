@@ -430,10 +430,6 @@ impl Builder {
         self.table.len()
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.table.is_empty()
-    }
-
     /// Returns the length of the longest member, and the total length of all members, in bytes.
     pub fn member_bytes(&self) -> (usize, usize) {
         (self.longest, self.total)

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::data::stream::IdMap;
-pub use crate::data::stream::{Entry, Id, IdText, Invalid, Keep, Limits, Log, Parts, Trim};
+pub use crate::data::stream::{Entry, Id, Invalid, Keep, Limits, Log, Parts, Trim};
 pub use group::{Consumer, ConsumerId, Group, NEVER, Pending};
 pub use idempotency::{Idempotency, Message, Window, content_id};
 pub use references::{Acknowledged, References, Trimmed};
@@ -21,6 +21,7 @@ use crate::base::alloc::{self, Mover};
 use crate::data::listpack::Listpack;
 
 impl Limits {
+    #[cfg(test)]
     pub const DEFAULT: Limits = Limits { node_bytes: 4096, node_entries: 100 };
 }
 

@@ -65,10 +65,6 @@ impl<'a> Source<'a> {
         }
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
-    }
-
     fn iter(self) -> impl Iterator<Item = (Element<'a>, f64)> {
         let (set, zset) = match self {
             Source::Empty => (None, None),

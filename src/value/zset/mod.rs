@@ -23,7 +23,7 @@ use crate::data::listpack::{Element, Listpack};
 
 pub use super::scored::Change;
 use packed::Packed;
-pub use packed::{Invalid, Pairs, write_score};
+pub use packed::{Invalid, Pairs};
 pub use range::{LexRange, ScoreRange};
 
 /// A scan visits at most this many buckets per requested member (Redis: maxiterations).

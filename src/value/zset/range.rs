@@ -35,6 +35,7 @@ pub struct ScoreRange {
 
 impl ScoreRange {
     /// Creates the range from `min` to `max`, both included.
+    #[cfg(test)]
     pub fn closed(min: f64, max: f64) -> Self {
         let bound = |score| ScoreBound { score, open: false };
         ScoreRange { min: bound(min), max: bound(max) }

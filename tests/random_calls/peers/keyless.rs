@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::{env, iter};
 
-use redis_rust::dispatch::Command;
+use redis_rust::testing::Command;
 
 use super::{Peer, launch, tokens_in_docs};
 use crate::common::{Client, Reply, wait_until};

@@ -17,9 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, io, process, slice, thread};
 
-use redis_rust::commands::FAMILIES;
-use redis_rust::dispatch::Command;
-use redis_rust::dispatch::command::{Flags, Group};
+use redis_rust::testing::{Command, FAMILIES, Flags, Group};
 use serde_json::Value;
 use tempfile::TempDir;
 

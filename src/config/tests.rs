@@ -6,27 +6,30 @@ use std::io::empty;
 use std::path::Path;
 
 use proptest::prelude::*;
-use redis_rust::config::{
+
+use super::password::Password;
+use super::rewrite::rewrite;
+use super::{
     Apply, Caller, Choice, Config, DIRECTIVES, Flags, LoadError, LogLevel, MaxMemory,
-    MaxmemoryPolicy, OutputClass, Password, ReplicaOf, SavePoint, SetError, ShutdownFlags, Sources,
-    absolute_path, lookup, rewrite,
+    MaxmemoryPolicy, OutputClass, ReplicaOf, SavePoint, SetError, ShutdownFlags, Sources,
+    absolute_path, lookup,
 };
 
 /// The answer of Redis 7.2 to CONFIG GET * (without `dir` and `logfile`), for a server whose file
 /// has the directives of `STARTED_WITH`.
-const DEFAULTS: &str = include_str!("../data/config-defaults-7.2.tsv");
+const DEFAULTS: &str = include_str!("../../tests/data/config-defaults-7.2.tsv");
 
 /// The answers of Redis 8.8 and Valkey 9.1, without the directives that name a port or a directory.
 const NEWER_DEFAULTS: [&str; 2] = [
-    include_str!("../data/config-defaults-redis-8.8.tsv"),
-    include_str!("../data/config-defaults-valkey-9.1.tsv"),
+    include_str!("../../tests/data/config-defaults-redis-8.8.tsv"),
+    include_str!("../../tests/data/config-defaults-valkey-9.1.tsv"),
 ];
 
 const STARTED_WITH: [(&str, &str); 3] =
     [("port", "7601"), ("save", ""), ("enable-debug-command", "yes")];
 
 /// A typical configuration file.
-const SAMPLE: &str = include_str!("../data/sample-redis.conf");
+const SAMPLE: &str = include_str!("../../tests/data/sample-redis.conf");
 
 fn get(config: &Config, name: &str) -> String {
     let value = config.get(name).unwrap_or_else(|| panic!("no directive {name}"));
@@ -184,7 +187,7 @@ fn names_are_unique_and_defaults_are_valid_values() {
 
 #[test]
 fn values_that_are_refused() {
-    let cases = include_str!("../data/config-refusals-7.2.tsv");
+    let cases = include_str!("../../tests/data/config-refusals-7.2.tsv");
     for line in cases.lines().filter(|line| !line.is_empty()) {
         let [name, value, words] = line.split('\t').collect::<Vec<_>>()[..] else {
             panic!("{line}");
@@ -470,7 +473,7 @@ fn start(lines: &str) -> Result<Config, String> {
 fn files_that_redis_rewrote_can_be_loaded() {
     // Redis wrote this file with DEBUG CONFIG-REWRITE-FORCE-ALL. It has every directive with its
     // default.
-    let config = start(include_str!("../data/rewritten-7.2.conf")).unwrap();
+    let config = start(include_str!("../../tests/data/rewritten-7.2.conf")).unwrap();
     assert_eq!(config.requirepass, Password::None);
     let again = start(std::str::from_utf8(&rewrite(b"", &config, &[])).unwrap()).unwrap();
     assert_eq!(all(&again), all(&config));

@@ -5,23 +5,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use redis_rust::commands::FAMILIES;
-use redis_rust::dispatch::keyspec::{Begin, Find, KeySpec};
-use redis_rust::dispatch::syntax::{self, Argument, ArgumentType};
-use redis_rust::dispatch::{Registered, Table};
 use serde_json::{Map, Value, json};
 
+use crate::commands::FAMILIES;
+use crate::dispatch::keyspec::{Begin, Find, KeySpec};
+use crate::dispatch::syntax::{self, Argument, ArgumentType};
+use crate::dispatch::{Registered, Table};
+
 /// One command per line.
-const REDIS_7_2: &str = include_str!("../data/commands-7.2.jsonl");
+const REDIS_7_2: &str = include_str!("../../../tests/data/commands-7.2.jsonl");
 
 /// Full names of commands of Redis 7.2 that are not implemented yet, one per line. The list may
 /// only shrink.
-const ABSENT: &str = include_str!("../data/commands-absent.txt");
+const ABSENT: &str = include_str!("../../../tests/data/commands-absent.txt");
 
 /// The commands and subcommands that Redis 7.2 lacks or describes differently.
 const NEWER: [(&str, &str); 2] = [
-    ("Redis 8.8", include_str!("../data/commands-redis-8.8.jsonl")),
-    ("Valkey 9.1", include_str!("../data/commands-valkey-9.1.jsonl")),
+    ("Redis 8.8", include_str!("../../../tests/data/commands-redis-8.8.jsonl")),
+    ("Valkey 9.1", include_str!("../../../tests/data/commands-valkey-9.1.jsonl")),
 ];
 
 /// The description of every command and subcommand in a file, by full name.

@@ -3,11 +3,12 @@
 
 use proptest::prelude::*;
 use proptest::sample::select;
-use redis_rust::acl::{RuleContext, User};
-use redis_rust::base::glob;
-use redis_rust::commands::FAMILIES;
-use redis_rust::dispatch::{Registered, Table, rights};
-use redis_rust::resp::OwnedArgs;
+
+use crate::acl::{RuleContext, User};
+use crate::base::glob;
+use crate::commands::FAMILIES;
+use crate::dispatch::{Registered, Table, rights};
+use crate::resp::OwnedArgs;
 
 const READ: u8 = 1;
 const WRITE: u8 = 2;

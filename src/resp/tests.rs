@@ -1,14 +1,13 @@
 //! Compares the request parser with a very simple reference parser, on valid, mutated and random
 //! streams that arrive in random pieces. Also checks the text of every protocol error.
 
-use crate::common::encode;
 use proptest::prelude::*;
-use redis_rust::base::limits::{
-    BIG_ARG_BYTES, BIG_ARG_RESERVE_BYTES, INLINE_BYTES_MAX, PIPELINE_BATCH,
-};
-use redis_rust::base::numbers::parse_i64;
-use redis_rust::base::text::split_args;
-use redis_rust::resp::{Batch, Limits, Parser, Progress, ProtocolError, Sender};
+
+use crate::base::limits::{BIG_ARG_BYTES, BIG_ARG_RESERVE_BYTES, INLINE_BYTES_MAX, PIPELINE_BATCH};
+use crate::base::numbers::parse_i64;
+use crate::base::text::split_args;
+use crate::resp::command::write_command;
+use crate::resp::request::{Batch, Limits, Parser, Progress, ProtocolError, Sender};
 
 type Request = Vec<Vec<u8>>;
 
@@ -16,6 +15,12 @@ const CLIENT: Limits =
     Limits { bulk_bytes_max: 512 * 1024 * 1024, authenticated: true, sender: Sender::Client };
 const STRANGER: Limits = Limits { authenticated: false, ..CLIENT };
 const PRIMARY: Limits = Limits { bulk_bytes_max: 16, authenticated: true, sender: Sender::Primary };
+
+fn encode(args: &[impl AsRef<[u8]>]) -> Vec<u8> {
+    let mut out = Vec::new();
+    write_command(&mut out, args.iter().map(AsRef::as_ref));
+    out
+}
 
 /// The result of parsing a whole stream.
 #[derive(Debug, Default, PartialEq)]

@@ -1,0 +1,108 @@
+//! What the programs in `tests/` need besides the API. Any release may change it.
+//!
+//! The compiler reports no dead code in a type that this module names, nor in the types of its
+//! public fields and methods. So a test of an internal type belongs beside that type.
+
+pub use crate::base::crc64::checksum;
+pub use crate::base::rng::Rng;
+pub use crate::base::text::repr;
+pub use crate::commands::FAMILIES;
+pub use crate::dispatch::command::{Command, Flags, Group};
+pub use crate::dispatch::syntax::{Argument, ArgumentType, arguments_of};
+
+use crate::base::hash;
+use crate::clients::client::ClientFlags;
+use crate::clients::{Client, ClientId};
+use crate::commands;
+use crate::config::Config;
+use crate::core::{Core, Now};
+use crate::dispatch::{Table, execute};
+use crate::io::clock;
+use crate::resp::OwnedArgs;
+
+/// A node without an event loop. It runs handlers, but performs none of their tasks.
+pub struct DetachedNode {
+    core: Core,
+    table: &'static Table,
+    clients: u64,
+}
+
+impl DetachedNode {
+    /// # Panics
+    ///
+    /// If the configuration renames an unknown command.
+    pub fn new(config: Config) -> Self {
+        let table = commands::table(&config).expect("a valid command table");
+        Self::with_table(config, table)
+    }
+
+    fn with_table(config: Config, table: &'static Table) -> Self {
+        // Otherwise a node of another test would choose the seed while this node has keys.
+        hash::choose_seed(None);
+        let core = Core::new(config, table.full_names(), Now::at(clock::unix_us()));
+        DetachedNode { core, table, clients: 0 }
+    }
+
+    /// Runs a request for a new client, because a command may change the state of its client.
+    pub fn run(&mut self, request: &[Vec<u8>]) {
+        self.clients += 1;
+        let mut client = Client::new(ClientId(self.clients), 0, 0);
+        client.flags |= ClientFlags::AUTHENTICATED | ClientFlags::ALL_RIGHTS;
+        let args = OwnedArgs::from_parts(request.iter().map(Vec::as_slice));
+        let request = execute::Request::new(&self.core, self.table, args.args());
+        execute::process(&mut self.core, &mut client, self.table, None, &request);
+    }
+}
+
+#[cfg(all(test, debug_assertions))] // Other builds do not check the keys.
+mod tests {
+    use std::panic::{AssertUnwindSafe, catch_unwind};
+
+    use super::{Config, DetachedNode, Table};
+    use crate::dispatch::Context;
+    use crate::dispatch::declare::*;
+    use crate::keyspace::Free;
+    use crate::resp::Error;
+
+    #[test]
+    fn a_handler_that_uses_another_key_is_noticed() {
+        fn read(ctx: &mut Context<'_>) -> Result<(), Error> {
+            let key = ctx.key(2);
+            ctx.core.keyspace.lookup_read(0, &key);
+            Ok(())
+        }
+        fn change(ctx: &mut Context<'_>) -> Result<(), Error> {
+            let key = ctx.key(2);
+            ctx.core.keyspace.set_int(0, &key, 1);
+            Ok(())
+        }
+        fn flush(ctx: &mut Context<'_>) -> Result<(), Error> {
+            ctx.core.keyspace.flush(None, Free::Now);
+            Ok(())
+        }
+        const READ_KEY: &[KeySpec] = &[KeySpec::key(1, &[RO, ACCESS])];
+        const COMMANDS: &[Command] = &[
+            Command::new("read", 3, read).keys(READ_KEY),
+            Command::new("change", 3, change).keys(&[KeySpec::key(1, &[OW, UPDATE])]),
+            Command::new("change-read", 3, change).keys(READ_KEY).flags(&[READS_OTHER_KEYS]),
+            Command::new("flush", 1, flush),
+        ];
+        let table = Table::new(&[COMMANDS]).leak();
+        for (line, is_wrong) in [
+            ("read a a", false),
+            ("read a b", true),
+            ("change a a", false),
+            ("change a b", true),
+            ("change-read a a", true),
+            ("flush", true),
+        ] {
+            let call: Vec<_> = line.split(' ').map(Vec::from).collect();
+            let mut node = DetachedNode::with_table(Config::default(), table);
+            assert_eq!(
+                catch_unwind(AssertUnwindSafe(|| node.run(&call))).is_err(),
+                is_wrong,
+                "{line}"
+            );
+        }
+    }
+}
