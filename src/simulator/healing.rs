@@ -43,12 +43,9 @@ pub async fn heal(nodes: &Nodes, faults: &Faults, client: &mut Client) -> Result
     eventually(async || faults.is_over().then_some(()).ok_or_else(unfinished)).await?;
     (0..nodes.count()).for_each(|node| simulated::host(node, |host| host.crashes_after = None));
     simulated::trace("!! all faults have ended");
-    match settle(nodes, client).await {
-        Err(_) if give_up_kept_data(nodes).await | lower_kept_acks(nodes).await => {
-            settle(nodes, client).await
-        }
-        result => result,
-    }
+    let settled = settle(nodes, client).await;
+    let has_given_up = settled.is_err() && give_up_kept_data(nodes).await;
+    if lower_kept_acks(nodes).await || has_given_up { settle(nodes, client).await } else { settled }
 }
 
 async fn settle(nodes: &Nodes, client: &mut Client) -> Result<(), Finding> {
