@@ -54,6 +54,8 @@ use std::path::{Path, PathBuf};
 
 use directive::Source;
 
+use crate::base::text::split_args;
+
 /// How often the cron tasks may run each second (Redis: CONFIG_MIN_HZ, CONFIG_MAX_HZ).
 const HZ_RANGE: (u32, u32) = (1, 500);
 /// An embedded node loads and saves snapshots if one of these directives is set.
@@ -145,6 +147,10 @@ impl Config {
     /// Fails if a directive is wrong. The message names its line.
     pub fn lines(mut self, text: impl AsRef<[u8]>) -> io::Result<Self> {
         self.load_text(text.as_ref()).map_err(io::Error::other)?;
+        let lines = text.as_ref().split(|&byte| byte == b'\n');
+        for found in lines.filter_map(|line| lookup(split_args(line)?.first()?)) {
+            self.end_embedded_default(found);
+        }
         Ok(self)
     }
 
@@ -171,10 +177,15 @@ impl Config {
             .directive
             .set(self, &args, Source::Set)
             .map_err(|words| SetError::refused(found.name, words))?;
-        self.startup.bind_is_set |= found.directive.name == "bind";
-        self.startup.keeps_snapshots |= SNAPSHOT_DIRECTIVES.contains(&found.directive.name);
+        self.end_embedded_default(found);
         self.normalize();
         Ok(())
+    }
+
+    /// An embedded node listens on 127.0.0.1 and saves nothing, until a directive says otherwise.
+    fn end_embedded_default(&mut self, found: Found) {
+        self.startup.bind_is_set |= found.directive.name == "bind";
+        self.startup.keeps_snapshots |= SNAPSHOT_DIRECTIVES.contains(&found.directive.name);
     }
 
     /// The path of a file that a directive names. Relative names are relative to `dir`.

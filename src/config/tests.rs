@@ -432,6 +432,16 @@ fn the_report_of_an_invalid_line() {
 }
 
 #[test]
+fn lines_end_the_defaults_of_an_embedded_node() {
+    let ended = |text: &str| {
+        let startup = Config::default().lines(text).unwrap().startup;
+        (startup.bind_is_set, startup.keeps_snapshots)
+    };
+    assert_eq!(ended("hz 5\n# save 1 1"), (false, false));
+    assert_eq!(ended("BIND 0.0.0.0\n save 1 1"), (true, true));
+}
+
+#[test]
 fn sources_are_read_in_order_and_files_include_files() {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
