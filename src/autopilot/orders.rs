@@ -82,9 +82,8 @@ pub(super) fn perform(
         }
         Order::Claim { slots } => cluster.claim_lost_slots(&slots, env),
         Order::Replicate { primary } => {
-            let has_replicas = cluster.nodes().replicas_of(cluster.myself()).next().is_some();
-            if has_replicas || cluster.peers.is_leaving_cluster() {
-                return Err("The node has replicas, or leaves".into());
+            if cluster.nodes().replicas_of(cluster.myself()).next().is_some() {
+                return Err("The node has replicas".into());
             }
             prepare_to_leave_shard(cluster)?;
             cluster.replicate(primary.as_bytes(), env)?;

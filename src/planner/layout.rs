@@ -157,6 +157,12 @@ impl<'a> Layout<'a> {
         self.shards.iter().filter(|shard| !shard.is_dissolving && self[shard.primary()].is_up())
     }
 
+    /// The shards that end, but have too few nodes to commit the moves of their slots.
+    pub(super) fn unable_to_end(&self) -> impl Iterator<Item = &Shard> + Clone {
+        let ending = self.shards.iter().filter(|it| it.is_dissolving && self.has_slots(it));
+        ending.filter(|it| self[it.primary()].is_up() && self.missing_to_commit(it) > 0)
+    }
+
     /// Whether a shard has enough working nodes that stay, without `other`.
     pub(super) fn is_complete_without(&self, shard: &Shard, other: Option<Index>) -> bool {
         let works = |&node: &Index| self[node].works() && Some(node) != other;

@@ -31,7 +31,7 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
                 format!("{} becomes a spare, because its primary is forgotten.", node.name);
             plan.add(spare, Action::Detach {}, reason);
         } else if node.is_leaving && node.is_up() && !node.is_busy && !node.has_data {
-            plan.add(spare, Action::Forget {}, format!("{} has left.", node.name));
+            dismiss(layout, spare, plan);
         } else if node.is_leaving {
             plan.wait(format!("{} removes its keys", node.name));
         }
@@ -45,12 +45,24 @@ pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
     }
 }
 
+/// Forgets a leaving spare, unless it can help another shard to end. The nodes that stay may all be
+/// needed where they are.
+fn dismiss(layout: &Layout<'_>, spare: Index, plan: &mut Plan) {
+    match layout.unable_to_end().next() {
+        Some(shard) if !layout.is_manual() => {
+            let why = "that shard needs a replica to give its slots away";
+            add_replica(layout, spare, shard.primary(), why, plan);
+        }
+        _ => plan.add(spare, Action::Forget {}, format!("{} has left.", layout[spare].name)),
+    }
+}
+
 fn warn_of_short_shards(layout: &Layout<'_>, plan: &mut Plan) {
     let is_short = |shard: &&Shard| {
         layout.has_slots(shard)
             && shard.nodes.iter().filter(|&&it| !layout[it].is_gone()).count() < layout.size
     };
-    if let count @ 1.. = layout.lasting().filter(is_short).count() {
+    if let count @ 1.. = layout.lasting().filter(is_short).chain(layout.unable_to_end()).count() {
         plan.warnings.push(format!("Shards that lack a replica: {count}. Start another node."));
     }
     let is_pair = |shard: &Shard| layout.staying_in(shard).count() == 2;
@@ -108,8 +120,7 @@ fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
     let size = layout.size_max();
     let mut vacancies: Vec<(bool, usize, &Shard)> = Vec::new();
     // A shard that ends must commit its moves. Its nodes become spares afterwards.
-    let is_emptied = |it: &&Shard| it.is_dissolving && layout.has_slots(it);
-    for shard in layout.shards.iter().filter(is_emptied).filter(|it| layout[it.primary()].is_up()) {
+    for shard in layout.unable_to_end() {
         vacancies.extend(std::iter::repeat_n((false, 0, shard), layout.missing_to_commit(shard)));
     }
     for shard in layout.lasting() {
@@ -181,9 +192,8 @@ fn lend_replica(layout: &Layout<'_>, plan: &mut Plan) {
     let copies = |shard: &&Shard| shard.nodes.iter().filter(|&&it| !layout[it].is_gone()).count();
     let shards = layout.lasting().filter(|shard| layout.has_slots(shard));
     let all_work = |shard: &&Shard| shard.nodes.iter().all(|&node| layout[node].is_up());
-    let (Some(poor), Some(rich)) =
-        (shards.clone().min_by_key(copies), shards.filter(all_work).max_by_key(count))
-    else {
+    let poorest = layout.unable_to_end().chain(shards.clone()).min_by_key(copies);
+    let (Some(poor), Some(rich)) = (poorest, shards.filter(all_work).max_by_key(count)) else {
         return;
     };
     let can_spare = count(&rich) >= copies(&poor) + 2 && count(&rich) > layout.view.policy.acks + 1;

@@ -236,6 +236,23 @@ fn a_shard_that_ends_first_gets_the_replica_that_its_moves_need() {
 }
 
 #[test]
+fn without_a_spare_a_shard_that_ends_gets_any_node_that_others_can_do_without() {
+    let with = |replicas: usize, further: Option<Node>| {
+        let mut view = cluster(2, 0, |_| 100);
+        (view.policy.shape, view.policy.acks) = (Shape::Shards { replicas }, 1);
+        (view.nodes[1].is_leaving, view.nodes[1].is_ready) = (true, false);
+        view.nodes.extend([node(0, Some(0))].into_iter().chain(further));
+        plan(&view)
+    };
+    let leaver = Node { is_leaving: true, ..node(0, None) };
+    for plan in [with(1, Some(leaver)), with(2, Some(node(0, Some(0))))] {
+        let actions: Vec<_> = plan.steps.into_iter().map(|step| step.action).collect();
+        assert_eq!(actions, [Action::Replicate { primary: 1 }]);
+    }
+    assert_eq!(with(1, None).warnings[0], "Shards that lack a replica: 1. Start another node.");
+}
+
+#[test]
 fn a_shard_ends_although_another_one_waits_for_its_replica() {
     let mut view = cluster(3, 0, |_| 100);
     (view.policy.shape, view.policy.acks) = (Shape::Shards { replicas: 1 }, 1);

@@ -107,13 +107,14 @@ fn parties<'a>(layout: &'a Layout<'_>) -> Vec<Party<'a>> {
 /// The primaries that cannot commit without a further replica, while another shard ends. The end of
 /// that shard frees the replica, so its slots go to the others.
 fn bystanders(layout: &Layout<'_>) -> BTreeSet<Index> {
-    let is_shrinking = layout.shards.iter().any(|it| it.is_dissolving && layout.has_slots(it));
+    let mut ending = layout.shards.iter().filter(|it| it.is_dissolving && layout.has_slots(it));
+    let is_shrinking = ending.any(|shard| layout.missing_to_commit(shard) == 0);
     let (able, short): (Vec<&Shard>, Vec<&Shard>) = layout
         .lasting()
         .filter(|shard| layout.has_slots(shard))
         .partition(|shard| layout.missing_to_commit(shard) == 0);
     match is_shrinking && !able.is_empty() {
-        true => short.into_iter().map(Shard::primary).collect(),
+        true => short.into_iter().chain(layout.unable_to_end()).map(Shard::primary).collect(),
         false => BTreeSet::new(),
     }
 }

@@ -2,6 +2,7 @@
 
 use super::SLOT;
 use crate::io::simulated::{self, Crash, HostId, Suspended};
+use crate::keyspace::Slot;
 use crate::simulator::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
 use crate::simulator::{NODES_CONF, address, for_each_seed, ms, operator};
 
@@ -62,6 +63,25 @@ fn cluster_leave_outlasts_a_failover() {
         scenario.run_for(ms(50));
         scenario.repair();
         scenario.run_until("the leave", PATIENCE, || !scenario.members().contains(&leaver));
+    });
+}
+
+/// A shard has lost its only replica, so it cannot commit a move. All free nodes are leaving.
+#[test]
+fn nodes_that_leave_help_a_shard_without_a_replica_to_end() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::founded(seed, 4, 1, QUORUM);
+        scenario.fill("key", 20);
+        let (primary, lost) = (scenario.owner(SLOT).unwrap(), scenario.replica_of_slot());
+        let forget = format!("CLUSTER FORGET {}", scenario.id(lost));
+        scenario.stop(lost, Crash::Kill);
+        scenario.order(primary, &forget);
+        scenario.run_for(2 * TIMEOUT);
+        for node in [primary].into_iter().chain(scenario.shard_of(Slot(16_383))) {
+            scenario.order(node, "CLUSTER LEAVE");
+        }
+        scenario.wait_until_settled(2);
+        assert_eq!(scenario.count_keys("key"), 20);
     });
 }
 
