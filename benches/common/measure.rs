@@ -1,131 +1,249 @@
-//! Measurements and tables that several benches share. This code must treat both servers in the
-//! same way.
+//! Watches a server while some work runs: its delays, its memory, and the pauses of the machine.
 
-use std::fs;
-use std::io;
-use std::path::Path;
-use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::{Once, mpsc};
+use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::{panic, thread};
 
-use super::common::{Client, Result, Server, Spec, median};
+use crate::{Core, Result, Rows, Server, proc_bytes};
 
-/// Pause between two commands of `probe`.
 const PROBE_EVERY: Duration = Duration::from_micros(200);
-/// The sleep between two samples of `pauses`. Each sample interrupts the server, so more frequent
-/// samples would change the durations that `probe` measures.
+/// Each look for a pause interrupts the server, so more of them would change its delays.
 const WATCH_EVERY: Duration = Duration::from_millis(2);
+/// A phase continues this long after its work, because the delays of a last sync may come late.
+const AFTERMATH_MS: u64 = 100;
 
-/// Rows of a table: a name, and a value with its unit.
-pub type Rows = Vec<(&'static str, f64, &'static str)>;
+/// The durations of requests.
+pub struct Delays(Vec<Duration>);
 
-/// Prints the rows of both servers side by side.
-pub fn print_table(title: &str, ours: &Rows, theirs: &Rows) {
-    println!("\n{:<40}{:>14}{:>14}{:>14}", title, "ours", "theirs", "ours / theirs");
-    for (&(row, ours, unit), &(_, theirs, _)) in ours.iter().zip(theirs) {
-        let row = if unit.is_empty() { row.to_string() } else { format!("{row} ({unit})") };
-        println!("{row:<40}{ours:>14.2}{theirs:>14.2}{:>14.2}", ours / theirs);
+impl Delays {
+    /// The percentile `share`, which is between 0 and 1, in milliseconds.
+    pub fn ms(&self, share: f64) -> f64 {
+        let mut sorted = self.0.clone();
+        sorted.sort_unstable();
+        let found = sorted.get((sorted.len() as f64 * share) as usize).or(sorted.last());
+        found.map_or(f64::NAN, Duration::as_secs_f64) * 1e3
     }
 }
 
-/// Measures both servers `rounds` times, and returns the median of each row. The servers take
-/// turns, because the speed of the machine changes. Each measurement gets a new directory in `dir`.
-pub fn in_turns(
-    specs: &[Spec; 2],
-    (dir, rounds): (&Path, usize),
-    measure: impl Fn(&Spec, &Path) -> Result<Rows>,
-) -> Result<[Rows; 2]> {
-    let mut results = [Vec::new(), Vec::new()];
-    for _ in 0..rounds.max(1) {
-        for (spec, results) in specs.iter().zip(&mut results) {
-            results.push(measure(spec, tempfile::tempdir_in(dir)?.path())?);
+/// The work that only waits.
+pub fn rest(time_ms: u64) -> Result {
+    thread::sleep(Duration::from_millis(time_ms));
+    Ok(())
+}
+
+/// Returns the result of `work`, and its seconds.
+pub fn timed<T>(work: impl FnOnce() -> Result<T>) -> Result<(T, f64)> {
+    let started = Instant::now();
+    Ok((work()?, started.elapsed().as_secs_f64()))
+}
+
+/// Repeats `step` for each of `actors`, each in a thread, while `work` runs. The work begins when
+/// all have made their first step.
+pub fn beside<A: Send, T>(
+    actors: impl IntoIterator<Item = A>,
+    step: impl Fn(&mut A) -> Result + Sync,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<T> {
+    let (stop, (starting, started)) = (AtomicBool::new(false), mpsc::channel::<()>());
+    let act = &|mut actor, starting| -> Result {
+        step(&mut actor)?;
+        drop(starting);
+        while !stop.load(Relaxed) {
+            step(&mut actor)?;
         }
-    }
-    Ok(results.map(|results| {
-        let middle = |row: usize| median(results.iter().map(|rows| rows[row].1).collect());
-        let rows = results[0].iter().enumerate();
-        rows.map(|(row, &(name, _, unit))| (name, middle(row), unit)).collect()
-    }))
-}
-
-/// Starts a server that keeps its files in `dir`. `more` contains additional options.
-pub fn start(spec: &Spec, dir: &Path, more: &[&str]) -> Result<Server> {
-    let mut spec = spec.clone();
-    let dir = dir.to_str().ok_or("a path that is not text")?;
-    spec.options.extend(["--dir", dir].iter().chain(more).map(|word| word.to_string()));
-    spec.launch()
-}
-
-/// Returns the percentile `share` of the samples, in milliseconds. `share` is between 0 and 1.
-pub fn percentile(samples: &mut [Duration], share: f64) -> f64 {
-    samples.sort_unstable();
-    let index = ((samples.len() as f64 * share) as usize).min(samples.len().saturating_sub(1));
-    samples.get(index).map_or(0.0, Duration::as_secs_f64) * 1e3
-}
-
-/// Runs `program` with `args` and the id of the calling thread. Prints a warning if that fails.
-fn tune_thread(program: &str, args: &[&str]) {
-    let thread = fs::read_link("/proc/thread-self").unwrap_or_default();
-    let id = thread.file_name().unwrap_or_default();
-    let tuned = Command::new(program).args(args).arg(id).output();
-    if !tuned.is_ok_and(|output| output.status.success()) {
-        eprintln!("{program} has failed. Without the rights of root, durations may be too long.");
-    }
-}
-
-/// Gives the calling thread priority over all usual threads of the machine. Without priority, the
-/// thread may wait for a processor. The wait would make the measured durations longer.
-fn raise_priority() {
-    tune_thread("chrt", &["--fifo", "--pid", "1"]);
-}
-
-/// Measures how long the machine pauses a processor core, until `stop` is set. During a pause, no
-/// server can answer on this core. To find the pauses, a thread with the highest priority sleeps
-/// for [`WATCH_EVERY`] again and again. Each sample shows how late the thread woke up.
-pub fn pauses(core: usize, stop: &AtomicBool) -> Vec<Duration> {
-    tune_thread("taskset", &["--cpu-list", "--pid", &core.to_string()]);
-    raise_priority();
-    let mut samples = Vec::new();
-    while !stop.load(Ordering::Relaxed) {
-        let started = Instant::now();
-        thread::sleep(WATCH_EVERY);
-        samples.push(started.elapsed() - WATCH_EVERY);
-    }
-    samples
-}
-
-/// Repeats `command` while `goes_on` returns true. Returns the duration of each command, from the
-/// request to the reply.
-pub fn probe(
-    mut client: Client,
-    command: &[&str],
-    goes_on: impl Fn() -> bool,
-) -> io::Result<Vec<Duration>> {
-    raise_priority();
-    let mut samples = Vec::new();
-    while goes_on() {
-        let started = Instant::now();
-        client.query(command)?;
-        samples.push(started.elapsed());
-        thread::sleep(PROBE_EVERY);
-    }
-    Ok(samples)
-}
-
-/// Returns the memory that the servers have allocated, in bytes. This is the memory of the whole
-/// machine without this process and without the processes `others`. If a server shares pages with
-/// its child process, each page counts once.
-///
-/// The file `smaps_rollup` contains the memory of a single process. But reading this file takes
-/// 50 ms for each gigabyte of memory, and delays the process.
-pub fn memory(others: &[u32]) -> u64 {
-    let value = |file: &str, field: &str| {
-        let text = fs::read_to_string(file).unwrap_or_default();
-        let line = text.lines().find_map(|line| line.strip_prefix(field));
-        line.and_then(|line| line.trim().trim_end_matches(" kB").parse::<u64>().ok()).unwrap_or(0)
+        Ok(())
     };
-    let of = |pid: &u32| value(&format!("/proc/{pid}/status"), "RssAnon:");
-    let excluded = of(&std::process::id()) + others.iter().map(of).sum::<u64>();
-    1024 * value("/proc/meminfo", "AnonPages:").saturating_sub(excluded)
+    thread::scope(|scope| {
+        let spawn = |(actor, starting)| scope.spawn(move || act(actor, starting));
+        let threads =
+            Vec::from_iter(actors.into_iter().zip(std::iter::repeat(starting)).map(spawn));
+        // This returns when all senders are dropped.
+        let _ = started.recv();
+        let result = panic::catch_unwind(panic::AssertUnwindSafe(work));
+        stop.store(true, Relaxed);
+        threads.into_iter().try_for_each(|it| it.join().map_err(|_| "a thread has panicked")?)?;
+        result.map_err(|_| "the work has panicked")?
+    })
+}
+
+/// Collects durations while `work` runs. The thread has priority over all usual threads, so that
+/// the durations include no wait for a processor.
+fn sampled<T>(
+    core: Core,
+    sample: impl FnMut() -> Result<Duration> + Send,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<(T, Delays)> {
+    let mut samples = Vec::new();
+    let result = beside(
+        [(sample, &mut samples)],
+        |(sample, samples)| {
+            if samples.is_empty() {
+                core.enter()?;
+                raise_priority();
+            }
+            sample().map(|time| samples.push(time))
+        },
+        work,
+    )?;
+    Ok((result, Delays(samples)))
+}
+
+fn raise_priority() {
+    static WARNING: Once = Once::new();
+    let priority = libc::sched_param { sched_priority: 1 };
+    // SAFETY: the call only reads `priority`.
+    if unsafe { libc::sched_setscheduler(0, libc::SCHED_FIFO, &priority) } != 0 {
+        WARNING.call_once(|| eprintln!("Without real-time priority, delays may be too long."));
+    }
+}
+
+/// Repeats a command on a new connection while `work` runs.
+pub fn probed<T>(
+    server: &Server,
+    line: &str,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<(T, Delays)> {
+    Watch::new(server).probed(line, work)
+}
+
+/// Returns the memory of the machine's processes in bytes, without this process and `ignored`. If a
+/// server shares pages with its child process, each page counts once. The file `smaps_rollup` would
+/// be more exact, but reading it delays a process by 50 ms for each gigabyte.
+pub fn memory(ignored: Option<&Server>) -> f64 {
+    let of = |id: u32| proc_bytes(&format!("{id}/status"), "RssAnon:");
+    proc_bytes("meminfo", "AnonPages:")
+        - of(std::process::id())
+        - ignored.map_or(0.0, |it| of(it.id()))
+}
+
+/// Returns the most [`memory`] while `work` runs.
+pub fn memory_peak<T>(
+    ignored: Option<&Server>,
+    work: impl FnOnce() -> Result<T>,
+) -> Result<(T, f64)> {
+    let mut peak = f64::MIN;
+    let look = |peak: &mut &mut f64| {
+        **peak = peak.max(memory(ignored));
+        rest(10)
+    };
+    Ok((beside([&mut peak], look, work)?, peak))
+}
+
+/// How to watch a server under load.
+pub struct Watch<'a> {
+    pub server: &'a Server,
+    /// Another server, whose memory does not count.
+    pub ignored: Option<&'a Server>,
+    /// All clients take a break of this length in every 100 ms.
+    pub break_ms: u64,
+}
+
+/// What a [`Watch`] has seen.
+pub struct Phase {
+    pub seconds: f64,
+    pub pings: Delays,
+    /// The steps of the load.
+    pub steps: Delays,
+    pub longest_turn_ms: f64,
+    per_second: f64,
+    memory_peak: f64,
+    resident_peak: f64,
+    /// How late a thread with priority woke up on the server's core. No server can answer then.
+    pauses: Delays,
+}
+
+impl<'a> Watch<'a> {
+    /// For a single server, whose clients take no breaks.
+    pub fn new(server: &'a Server) -> Self {
+        Watch { server, ignored: None, break_ms: 0 }
+    }
+
+    fn take_break(&self) -> Result {
+        rest(self.break_ms.saturating_sub(UNIX_EPOCH.elapsed()?.as_millis() as u64 % 100))
+    }
+
+    fn probed<T>(&self, line: &str, work: impl FnOnce() -> Result<T>) -> Result<(T, Delays)> {
+        let mut client = self.server.client()?;
+        let probe = || {
+            thread::sleep(PROBE_EVERY);
+            self.take_break()?;
+            let started = Instant::now();
+            client.query_line(line)?;
+            Ok(started.elapsed())
+        };
+        sampled(Core::Any, probe, work)
+    }
+
+    /// Runs `work` [`beside`] a load. `step` returns the number of requests that it has made.
+    pub fn phase<A: Send>(
+        &self,
+        loaders: &mut [A],
+        step: impl Fn(&mut A) -> Result<u64> + Sync,
+        work: impl FnOnce() -> Result,
+    ) -> Result<Phase> {
+        let (mut observer, requests) = (self.server.client()?, AtomicU64::new(0));
+        let mut steps = vec![Vec::new(); loaders.len()];
+        let load = |(loader, steps): &mut (&mut A, &mut Vec<Duration>)| {
+            self.take_break()?;
+            let started = Instant::now();
+            requests.fetch_add(step(loader)?, Relaxed);
+            steps.push(started.elapsed());
+            Ok(())
+        };
+        let pause = || {
+            let started = Instant::now();
+            thread::sleep(WATCH_EVERY);
+            Ok(started.elapsed() - WATCH_EVERY)
+        };
+        let work = || {
+            self.server.take_peak_rss()?;
+            observer.query_line("CONFIG RESETSTAT")?;
+            requests.store(0, Relaxed);
+            let seconds = timed(work)?.1;
+            let per_second = requests.load(Relaxed) as f64 / seconds;
+            rest(AFTERMATH_MS).map(|()| (seconds, per_second))
+        };
+        let work = || memory_peak(self.ignored, work);
+        let work = || self.probed("PING", work);
+        let work = || sampled(Core::Server, pause, work);
+        let ((((seconds, per_second), memory_peak), pings), pauses) =
+            beside(loaders.iter_mut().zip(&mut steps), load, work)?;
+        // Redis 7.0 does not measure its turns.
+        let turn_us = observer.info("debug", "eventloop_duration_max");
+        let longest_turn_ms = turn_us.map_or(Ok(f64::NAN), |us| us.parse())? / 1e3;
+        let (steps, resident_peak) = (Delays(steps.concat()), self.server.take_peak_rss()?);
+        Ok(Phase {
+            seconds,
+            pings,
+            steps,
+            longest_turn_ms,
+            per_second,
+            memory_peak,
+            resident_peak,
+            pauses,
+        })
+    }
+}
+
+impl Phase {
+    /// Compares this phase with the same load at `rest`.
+    pub fn against(&self, rest: &Phase) -> Rows {
+        vec![
+            ("duration, s", self.seconds),
+            ("memory at rest, MB", rest.resident_peak / 1e6),
+            ("memory growth, MB", (self.memory_peak - rest.memory_peak) / 1e6),
+            ("growth without a child process, MB", (self.resident_peak - rest.resident_peak) / 1e6),
+            ("requests per second at rest", rest.per_second),
+            ("requests per second meanwhile", self.per_second),
+            ("PING p99 at rest, ms", rest.pings.ms(0.99)),
+            ("PING p99 meanwhile, ms", self.pings.ms(0.99)),
+            ("PING p99.9 at rest, ms", rest.pings.ms(0.999)),
+            ("PING p99.9 meanwhile, ms", self.pings.ms(0.999)),
+            ("longest PING meanwhile, ms", self.pings.ms(1.0)),
+            ("longest turn at rest, ms", rest.longest_turn_ms),
+            ("longest turn meanwhile, ms", self.longest_turn_ms),
+            ("longest pause of the core, ms", self.pauses.ms(1.0)),
+        ]
+    }
 }

@@ -1,25 +1,22 @@
 //! Helpers for the black-box tests: a node in this process or as a child process, a client, and
-//! waits. The benches use `client`, `program`, `resp` and `wait`, too.
+//! waits. The parts that work with any server come from `tests/harness`.
 
 #![allow(dead_code, unused_imports)] // Each test program uses only some helpers.
 
-mod client;
 pub mod cluster;
 pub mod program;
 pub mod replica;
-mod resp;
 pub mod tls;
 pub mod values;
-mod wait;
 
 use std::net::SocketAddr;
 use std::path::Path;
 
 use redis_rust::{Config, Handle, Server};
 
-pub use client::Client;
-pub use resp::{Reply, encode, encode_line, find_field};
-pub use wait::{PATIENCE, poll, wait_for, wait_until};
+pub use harness::Client;
+pub use harness::resp::{Reply, encode, encode_line, find_field};
+pub use harness::wait::{PATIENCE, poll, wait_for, wait_until};
 
 /// A running node. Dropping this value stops the node.
 pub struct Node {

@@ -1,89 +1,22 @@
-//! A server as a child process: for benches, and for tests of signals, crashes, the server log and
-//! the exit code.
+//! Our server as a child process, for tests of signals, crashes, the server log and the exit code.
 
-use std::fs;
-use std::io::{self, Seek};
-use std::net::{Ipv4Addr, SocketAddr};
-use std::ops::Range;
+use std::ops::{Deref, DerefMut};
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::process::Command;
+use std::{fs, io};
 
-use socket2::{Domain, Socket, Type};
-
-use super::client::Client;
-use super::wait::{poll, wait_for};
+pub use harness::process::{Process, exchange, free_port, loopback, signal};
 
 /// The binary under test.
 pub const PATH: &str = env!("CARGO_BIN_EXE_redis-rust");
 
-/// The longest wait for a program to start, reply or end. A bench loads big snapshots, and a debug
-/// build needs a long time to read its symbols for a crash report.
-const PATIENCE: Duration = Duration::from_secs(120);
-
-/// These ports and their bus ports lie below the ports that the system chooses for port 0 and for
-/// outgoing connections. So no other socket takes one of them by chance.
-const PORTS: Range<u16> = 20_000..22_700;
-const BUS_OFFSET: u16 = 10_000;
-
-/// Returns a free port whose bus port is free, too. Each call returns another port.
-pub fn free_port() -> u16 {
-    static CALLS: AtomicUsize = AtomicUsize::new(0);
-    // Programs that run at the same time begin at different ports.
-    let first = std::process::id() as usize * 101;
-    let next = |_| (first + CALLS.fetch_add(1, Ordering::Relaxed)) % PORTS.len();
-    let mut ports = PORTS.map(next).map(|index| PORTS.start + index as u16);
-    ports.find(|&port| is_free(port) && is_free(port + BUS_OFFSET)).expect("a port is free")
-}
-
-/// The socket does not listen. A child process that another thread starts keeps a copy of the
-/// socket for a moment, and a copy of a listener would block the port.
-fn is_free(port: u16) -> bool {
-    let socket = Socket::new(Domain::IPV4, Type::STREAM, None).expect("a socket");
-    socket.set_reuse_address(true).and_then(|()| socket.bind(&loopback(port).into())).is_ok()
-}
-
-/// The address of a port on this host.
-pub fn loopback(port: u16) -> SocketAddr {
-    (Ipv4Addr::LOCALHOST, port).into()
-}
-
-/// A running program. Dropping this value kills the program.
-pub struct Program {
-    pub child: Child,
-    /// The port for clients.
-    pub port: u16,
-}
+/// A process of the binary under test.
+pub struct Program(Process);
 
 impl Program {
     /// Starts a command as it is, and does not wait for it.
     pub fn spawn(command: &mut Command, port: u16) -> io::Result<Program> {
-        Ok(Program { child: command.spawn()?, port })
-    }
-
-    /// Starts any server on a free port with its files in `dir`, and waits until it `is_ready`. If
-    /// the server ends before, the error contains its output.
-    pub fn launch(
-        command: &mut Command,
-        dir: &Path,
-        options: &[&str],
-        is_ready: impl Fn(&Program) -> bool,
-    ) -> io::Result<Program> {
-        let (port, mut output) = (free_port(), tempfile::tempfile()?);
-        command.args(["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir"]).arg(dir);
-        command.args(options).stdin(Stdio::null());
-        command.stdout(output.try_clone()?).stderr(output.try_clone()?);
-        let mut program = Program::spawn(command, port)?;
-        let outcome = poll(PATIENCE, || match is_ready(&program) {
-            true => Some(true),
-            false => (!program.is_running()).then_some(false),
-        });
-        if outcome == Some(true) {
-            return Ok(program);
-        }
-        output.rewind()?;
-        Err(io::Error::other(format!("no start: {}", io::read_to_string(output)?)))
+        Process::spawn(command, port).map(Program)
     }
 
     /// Starts our program in `dir`, with the log file `log`, and waits until it replies.
@@ -98,84 +31,34 @@ impl Program {
 
     fn start_with(file: Option<&Path>, dir: &Path, directives: &[&str]) -> Program {
         let options = [&["--logfile", "log"], directives].concat();
-        let launch = || Program::launch(Command::new(PATH).args(file), dir, &options, answers);
+        let launch = || Process::launch(Command::new(PATH).args(file), dir, &options, answers);
         // Another process may have taken the first port.
-        let program = launch().or_else(|_| launch());
+        let program = launch().or_else(|_| launch()).map(Program);
         program.unwrap_or_else(|error| panic!("{error}\n{}", log_in(dir)))
-    }
-
-    /// The process id.
-    pub fn id(&self) -> u32 {
-        self.child.id()
-    }
-
-    /// The address for clients.
-    pub fn address(&self) -> SocketAddr {
-        loopback(self.port)
-    }
-
-    /// A new connection.
-    pub fn connect(&self) -> Client {
-        Client::connect(self.address())
-    }
-
-    /// Waits until the program listens, sends requests, and reads until the connection ends.
-    pub fn ask(&self, requests: &str) -> String {
-        wait_for("a process listens", || exchange(self.address(), requests))
-    }
-
-    /// Sends a signal to the program. `name` is the name without SIG.
-    pub fn signal(&self, name: &str) {
-        signal(name, self.id());
-    }
-
-    /// Kills the program with SIGKILL.
-    pub fn kill(&mut self) {
-        self.child.kill().expect("a process");
-        self.child.wait().expect("its end");
-    }
-
-    /// Whether the program still runs.
-    pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("a state").is_none()
-    }
-
-    /// Waits until the program ends.
-    #[track_caller]
-    pub fn end(&mut self) -> ExitStatus {
-        poll(PATIENCE, || self.child.try_wait().expect("a state")).expect("the program ends")
     }
 }
 
-impl Drop for Program {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+impl Deref for Program {
+    type Target = Process;
+
+    fn deref(&self) -> &Process {
+        &self.0
+    }
+}
+
+impl DerefMut for Program {
+    fn deref_mut(&mut self) -> &mut Process {
+        &mut self.0
     }
 }
 
 /// Whether this process replies, and not another process that has taken the port.
-fn answers(program: &Program) -> bool {
+fn answers(program: &Process) -> bool {
     let process = format!("process_id:{}\r\n", program.id());
     exchange(program.address(), "INFO server\r\nQUIT\r\n").is_some_and(|it| it.contains(&process))
-}
-
-/// Sends requests on a new connection, and reads until it ends. Returns `None` if nothing listens.
-pub fn exchange(address: SocketAddr, requests: &str) -> Option<String> {
-    let mut client = Client::open(address).ok()?;
-    client.input.get_ref().set_read_timeout(Some(PATIENCE)).expect("a timeout");
-    // A process that ends may reset the connection.
-    let _ = client.try_send(requests.as_bytes());
-    Some(client.rest())
 }
 
 /// The server log of the program that runs in `dir`.
 pub fn log_in(dir: &Path) -> String {
     fs::read_to_string(dir.join("log")).unwrap_or_default()
-}
-
-/// Sends a signal to a process. `name` is the name without SIG.
-pub fn signal(name: &str, process: u32) {
-    let kill = Command::new("kill").args(["-s", name, &process.to_string()]).status();
-    assert!(kill.expect("kill").success(), "SIG{name} cannot be sent to {process}");
 }

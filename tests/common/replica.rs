@@ -1,6 +1,5 @@
 //! A replica for tests: it synchronizes with a node, and returns the commands of the stream.
 
-use std::io::{BufRead, Read};
 use std::net::SocketAddr;
 
 use super::Client;
@@ -118,45 +117,4 @@ fn introduced(address: SocketAddr) -> Client {
     client
         .expect(&[("REPLCONF listening-port 6399", "OK"), ("REPLCONF capa eof capa psync2", "OK")]);
     client
-}
-
-impl Client {
-    /// Reads a line of the replication protocol, without the empty lines before it.
-    #[track_caller]
-    pub fn read_line(&mut self) -> String {
-        loop {
-            let mut line = Vec::new();
-            self.input.read_until(b'\n', &mut line).expect("a line");
-            let text = String::from_utf8_lossy(&line).trim_end().to_string();
-            if !text.is_empty() || line.is_empty() {
-                return text;
-            }
-        }
-    }
-
-    /// Reads a snapshot, which has either a length prefix or an end marker.
-    #[track_caller]
-    pub fn read_snapshot(&mut self) -> Vec<u8> {
-        let line = self.read_line();
-        let mut bytes = Vec::new();
-        if let Some(mark) = line.strip_prefix("$EOF:") {
-            while !bytes.ends_with(mark.as_bytes()) {
-                self.read_more(&mut bytes);
-            }
-            bytes.truncate(bytes.len() - mark.len());
-        } else {
-            let length = line.strip_prefix('$').and_then(|length| length.parse().ok());
-            bytes.resize(length.unwrap_or_else(|| panic!("{line}")), 0);
-            self.input.read_exact(&mut bytes).expect("a snapshot");
-        }
-        bytes
-    }
-
-    fn read_more(&mut self, bytes: &mut Vec<u8>) {
-        let more = self.input.fill_buf().expect("more of the snapshot");
-        assert!(!more.is_empty(), "the connection ends within a snapshot");
-        bytes.extend_from_slice(more);
-        let count = more.len();
-        self.input.consume(count);
-    }
 }

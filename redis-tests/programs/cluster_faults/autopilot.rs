@@ -11,13 +11,13 @@ use std::process::Child;
 use std::thread;
 use std::time::Duration;
 
+use harness::resp::{Reply, find_field};
+use harness::wait::poll;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::cluster::{PORT, ask, eventually, within};
 use crate::network::{Hosts, Network, end, ip_of};
-use crate::resp::{Reply, find_field};
-use crate::wait::poll;
 use crate::workload::{Target, insist};
 use crate::{Options, Result, judge, now, report, with_clients};
 

@@ -8,14 +8,15 @@ use std::process::{Child, Command};
 use std::thread;
 use std::time::Duration;
 
+use harness::resp::{Reply, find_field};
+use harness::router;
+use harness::wait::poll;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::network::{Network, end, ip_of, mortal};
 use crate::reshard;
-use crate::resp::{Reply, find_field};
-use crate::wait::poll;
-use crate::{Options, Result, now, report, router};
+use crate::{Options, Result, now, report};
 
 pub const NODES: usize = 9;
 pub const SHARDS: usize = 3;

@@ -4,8 +4,8 @@
 use std::thread;
 use std::time::Duration;
 
+use fastrand::Rng;
 use nix::sys::signal::Signal;
-use redis_rust::base::rng::Rng;
 
 use crate::cluster::{
     BUS_PORT, Cluster, NODE_TIMEOUT_MS, NODES, PORT, ask, eventually, primary_of,
@@ -17,11 +17,11 @@ const FAULTS_MAX: u64 = 3;
 const FIRST_FAULT_MS: u64 = 300;
 
 fn pick<T: Copy>(rng: &mut Rng, items: &[T]) -> T {
-    items[rng.below(items.len() as u64) as usize]
+    items[rng.usize(..items.len())]
 }
 
 fn sleep_up_to(rng: &mut Rng, time_ms: u64) {
-    thread::sleep(Duration::from_millis(rng.below(time_ms)));
+    thread::sleep(Duration::from_millis(rng.u64(..time_ms)));
 }
 
 fn all_but(nodes: &[usize]) -> Vec<usize> {
@@ -40,16 +40,16 @@ fn shards() -> Result<Vec<Vec<usize>>> {
 
 pub fn run_round(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
     let mut shards = eventually(shards)?;
-    let shard = shards.swap_remove(rng.below(shards.len() as u64) as usize);
+    let shard = shards.swap_remove(rng.usize(..shards.len()));
     report(format_args!("a round begins in the shard {shard:?}"));
-    if rng.below(2) == 0 {
-        let other = shards[rng.below(shards.len() as u64) as usize][0];
+    if rng.u64(..2) == 0 {
+        let other = shards[rng.usize(..shards.len())][0];
         let (from, to) = pick(rng, &[(shard[0], other), (other, shard[0])]);
         report(format_args!("slots move from node {from} to node {to}"));
         cluster.begin_reshard(from, to, 2)?;
     }
     sleep_up_to(rng, FIRST_FAULT_MS);
-    for _ in 0..=rng.below(FAULTS_MAX) {
+    for _ in 0..=rng.u64(..FAULTS_MAX) {
         strike(cluster, &shard, rng)?;
         sleep_up_to(rng, NODE_TIMEOUT_MS);
     }
@@ -62,7 +62,7 @@ pub fn run_round(cluster: &mut Cluster, rng: &mut Rng) -> Result<()> {
 fn strike(cluster: &mut Cluster, shard: &[usize], rng: &mut Rng) -> Result<()> {
     let member = pick(rng, shard);
     let node = pick(rng, &[shard[0], shard[0], member]);
-    match rng.below(8) {
+    match rng.u64(..8) {
         0..3 => {
             let signals = [Signal::SIGKILL, Signal::SIGKILL, Signal::SIGSTOP, Signal::SIGTERM];
             let signal = pick(rng, &signals);

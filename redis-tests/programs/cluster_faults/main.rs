@@ -9,24 +9,10 @@
 //! lacks namespaces or tools.
 
 mod autopilot;
-#[path = "../../../tests/common/client.rs"]
-#[allow(dead_code)] // the tests use the other functions
-mod client;
 mod cluster;
 mod faults;
-#[path = "../../../src/simulator/history.rs"]
-#[allow(dead_code)] // the simulator uses the other kinds of findings
-mod history;
 mod network;
 mod reshard;
-#[path = "../../../tests/common/resp.rs"]
-#[allow(dead_code)] // the tests use the other functions
-mod resp;
-#[path = "../../../benches/common/router.rs"]
-mod router;
-#[path = "../../../tests/common/wait.rs"]
-#[allow(dead_code)] // the tests use the other functions
-mod wait;
 mod workload;
 
 use std::path::{Path, PathBuf};
@@ -37,8 +23,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cluster::{Cluster, NODES, SLOTS, address};
-use history::{Operation, Outcome};
-use redis_rust::base::rng::Rng;
+use fastrand::Rng;
+use harness::history::{self, Operation, Outcome};
 use workload::{Client, Target};
 
 const USAGE: &str = "usage: cluster_faults [options] SERVER [-- server options]";
@@ -91,9 +77,9 @@ fn with_clients(
     dir: &Path,
     work: impl FnOnce() -> Result<()>,
 ) -> Result<Vec<Operation>> {
-    let (mut rng, stop) = (Rng::seeded(seed), &AtomicBool::new(false));
+    let (mut rng, stop) = (Rng::with_seed(seed), &AtomicBool::new(false));
     let (history, result): (Vec<Operation>, _) = thread::scope(|scope| {
-        let clients = (1..=CLIENTS).map(|number| Client::new(number, rng.next_u64()));
+        let clients = (1..=CLIENTS).map(|number| Client::new(number, rng.u64(..)));
         let clients: Vec<_> = clients.map(|it| scope.spawn(|| it.run(target, stop))).collect();
         let result = work();
         stop.store(true, Ordering::Relaxed);
@@ -120,11 +106,11 @@ fn run_faults(options: &Options, dir: &Path) -> Result<()> {
     let mut cluster = Cluster::create(options, dir)?;
     let target = Target::new(SLOTS, || (0..NODES).map(address).collect());
     workload::fill_slots(&target)?;
-    let mut rng = Rng::seeded(options.seed);
-    let history = with_clients(&target, rng.next_u64(), dir, || {
+    let mut rng = Rng::with_seed(options.seed);
+    let history = with_clients(&target, rng.u64(..), dir, || {
         let end = now() + options.time;
         while now() < end {
-            faults::run_round(&mut cluster, &mut Rng::seeded(rng.next_u64()))?;
+            faults::run_round(&mut cluster, &mut Rng::with_seed(rng.u64(..)))?;
         }
         Ok(())
     })?;

@@ -11,8 +11,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::{env, fs};
 
+use harness::wait::wait_until;
+
 use crate::Result;
-use crate::wait::wait_until;
 
 /// This variable is set after the program has started again in its own namespace.
 const INSIDE: &str = "CLUSTER_FAULTS_INSIDE";

@@ -6,13 +6,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use redis_rust::base::rng::Rng;
-use redis_rust::keyspace::Slot;
+use fastrand::Rng;
+use harness::history::{Access, Key, Operation, Outcome, Seen, Value, View};
+use harness::resp::Reply;
+use harness::router::{Failure, Router, slot_of};
 
 use crate::cluster::eventually;
-use crate::history::{Access, Key, Operation, Outcome, Seen, Value, View};
-use crate::resp::Reply;
-use crate::router::{Failure, Router};
 use crate::{Result, now};
 
 /// Each slot has this many other keys, so that its move takes long enough to meet a fault.
@@ -37,7 +36,7 @@ impl Target {
     pub fn new(slots: impl IntoIterator<Item = u16>, look_up: fn() -> Vec<SocketAddr>) -> Target {
         let tag = |slot| {
             let mut tags = (0u32..).map(|number| format!("{{{number}}}"));
-            tags.find(|tag| Slot::of_key(tag.as_bytes()).0 == slot).expect("each slot has a tag")
+            tags.find(|tag| slot_of(tag) == slot).expect("each slot has a tag")
         };
         Target { tags: slots.into_iter().map(tag).collect(), look_up }
     }
@@ -61,7 +60,7 @@ impl Client {
     pub fn new(number: u64, seed: u64) -> Client {
         let timeout = Duration::from_millis(if number.is_multiple_of(4) { 3000 } else { 200 });
         Client {
-            rng: Rng::seeded(seed),
+            rng: Rng::with_seed(seed),
             timeout,
             only_reads: number.is_multiple_of(3),
             next_value: number * 1_000_000_000,
@@ -72,7 +71,7 @@ impl Client {
         let (mut history, mut nodes) = (Vec::new(), (target.look_up)());
         let mut routers: Vec<Option<Router>> = target.tags.iter().map(|_| None).collect();
         while !stop.load(Ordering::Relaxed) {
-            let tag = self.rng.below(target.tags.len() as u64) as usize;
+            let tag = self.rng.usize(..target.tags.len());
             let (accesses, started) = (self.choose(&target.tags[tag]), now());
             let router =
                 routers[tag].get_or_insert_with(|| Router::new(nodes.clone(), self.timeout));
@@ -86,16 +85,16 @@ impl Client {
             }
             let (node, outcome) = (node.ip().to_string(), outcome(&accesses, result));
             history.push(Operation { node, started, ended: now(), accesses, outcome });
-            thread::sleep(Duration::from_micros(self.rng.below(PAUSE_US_MAX)));
+            thread::sleep(Duration::from_micros(self.rng.u64(..PAUSE_US_MAX)));
         }
         history
     }
 
     fn choose(&mut self, tag: &str) -> Vec<Access> {
         let newest = now().as_secs() / LIST_LIFE_S + 1;
-        let numbers = [newest - self.rng.below(2), newest + 1];
+        let numbers = [newest - self.rng.u64(..2), newest + 1];
         let [first, second] = numbers.map(|number| format!("{tag}list{number}"));
-        match self.rng.below(10) {
+        match self.rng.u64(..10) {
             0..6 if !self.only_reads => vec![self.append(first)],
             6 if !self.only_reads => vec![self.append(first), self.append(second)],
             _ => vec![Access::Read(first)],

@@ -21,7 +21,7 @@ use redis_rust::testing::{Command, FAMILIES, Flags, Group};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::common::program::{Program, exchange};
+use crate::common::program::{Process, exchange};
 use crate::common::{Client, Node, Reply, encode};
 use crate::contents::{Contents, DATABASES, copies, pipeline, without_present};
 use crate::generator::{Call, Generator, now_ms, refill, show, words};
@@ -446,12 +446,12 @@ fn descriptions_of_7_2() -> BTreeMap<String, String> {
     all
 }
 
-fn launch(program: &Path, options: &[&str]) -> (Program, TempDir) {
+fn launch(program: &Path, options: &[&str]) -> (Process, TempDir) {
     let dir = tempfile::tempdir().expect("a directory");
-    let is_ready = |it: &Program| exchange(it.address(), "QUIT\r\n").is_some();
+    let is_ready = |it: &Process| exchange(it.address(), "QUIT\r\n").is_some();
     let options = [&["--save", ""], options].concat();
     let server =
-        Program::launch(&mut process::Command::new(program), dir.path(), &options, is_ready);
+        Process::launch(&mut process::Command::new(program), dir.path(), &options, is_ready);
     (server.expect("the server starts"), dir)
 }
 

@@ -1,0 +1,35 @@
+//! Single servers side by side: `cargo bench --bench node -- --help`.
+
+mod aof;
+mod big_values;
+mod cases;
+mod data;
+mod floor;
+mod latency;
+mod loads;
+mod memory;
+mod overview;
+mod rdb;
+mod replication;
+mod snapshot;
+mod values;
+
+fn main() -> std::process::ExitCode {
+    if floor::is_wanted() {
+        floor::respond().expect("the responder runs until it is killed");
+    }
+    bench::Core::Client.enter().expect("a core for the clients");
+    let subcommands = [
+        overview::SUBCOMMAND,
+        loads::SUBCOMMAND,
+        memory::SUBCOMMAND,
+        values::SUBCOMMAND,
+        big_values::SUBCOMMAND,
+        latency::SUBCOMMAND,
+        rdb::SUBCOMMAND,
+        snapshot::SUBCOMMAND,
+        aof::SUBCOMMAND,
+        replication::SUBCOMMAND,
+    ];
+    bench::main("node", Some(env!("CARGO_BIN_EXE_redis-rust")), &subcommands)
+}

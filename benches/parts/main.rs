@@ -1,0 +1,23 @@
+//! Parts of our server, in this process: `cargo bench --bench parts -- --help`.
+
+mod bus;
+mod founding;
+mod http;
+mod network;
+mod planner;
+mod resp;
+mod strings;
+mod table;
+mod timing;
+
+fn main() -> std::process::ExitCode {
+    let subcommands = [
+        table::SUBCOMMAND,
+        resp::SUBCOMMAND,
+        strings::SUBCOMMAND,
+        http::SUBCOMMAND,
+        bus::SUBCOMMAND,
+        planner::SUBCOMMAND,
+    ];
+    bench::main("parts", None, &subcommands)
+}
