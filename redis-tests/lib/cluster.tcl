@@ -78,11 +78,9 @@ oo::class create Node {
     method port {} { return $port }
     method address {} { return 127.0.0.1:$port }
     method dir {} { return $dir }
-    method pid {} { return [dict get $server pid] }
     method id {} { return [my CLUSTER MYID] }
     method log {} { return [server_output $server] }
     method ended {} { return [process_ended $server] }
-    method program {} { return $program }
 
     # Returns a new connection. It is closed when the test ends.
     method connection {} {

@@ -1,54 +1,56 @@
-# Runs the files of our own suite one after the other. redis-tests/run starts it.
+# Runs the files of our own suite. They mostly wait, so several run side by side, each in a process
+# with its own ports and its own directory. redis-tests/run starts this script.
 
 package require Tcl 8.6
 
 set here [file dirname [file normalize [info script]]]
-set only *
-set verbose 0
-set wanted {}
-for {set i 0} {$i < [llength $argv]} {incr i} {
-    switch -- [lindex $argv $i] {
-        --only { set only [lindex $argv [incr i]] }
-        --verbose { set verbose [lindex $argv [incr i]] }
-        default { lappend wanted [file rootname [file tail [lindex $argv $i]]] }
-    }
-}
-set tmp [exec mktemp -d [expr {[info exists env(TMPDIR)] ? $env(TMPDIR) : "/tmp"}]/redis-tests.XXXXXX]
-set failures {}
-
-foreach part {resp server test cluster peers} { source $here/$part.tcl }
-
-set files {}
-foreach file [lsort [glob $here/../suite/*.tcl]] {
-    if {![llength $wanted] || [file rootname [file tail $file]] in $wanted} { lappend files $file }
-}
-foreach name $wanted {
+set waiting [lassign $argv jobs only verbose]
+if {![llength $waiting]} { set waiting [lsort [glob $here/../suite/*.tcl]] }
+set waiting [lmap name $waiting { file rootname [file tail $name] }]
+foreach name $waiting {
     if {![file exists $here/../suite/$name.tcl]} {
         puts stderr "redis-tests: no suite file $name"
         exit 2
     }
 }
 
-# Each file has its own variables.
-proc run_file {path} { source $path }
+lassign {0 0 0 {}} running passed skipped failures
 
-set started [clock milliseconds]
-foreach file $files {
-    set suite_file [file rootname [file tail $file]]
-    puts "$suite_file"
-    if {[catch {run_file $file} message options]} {
-        incr failed
-        lappend failures "$suite_file: outside of a test"
-        puts "  FAIL  outside of a test"
-        puts [indent [dict get $options -errorinfo]]
-        foreach server $servers { stop_server $server }
-        set servers {}
-    }
+proc start_unit {name} {
+    set command [list [info nameofexecutable] $::here/unit.tcl $name $::only $::verbose]
+    set channel [open [list | {*}$command 2>@stderr]]
+    fconfigure $channel -blocking 0
+    fileevent $channel readable [list read_unit $name $channel]
+    incr ::running
 }
-file delete -force $tmp
+
+# Shows a line of a unit at once, so that the output tells which unit hangs. A unit ends with its
+# results, and not with its output: a process that it has left may keep the pipe open.
+proc read_unit {name channel} {
+    if {[gets $channel line] < 0} {
+        if {![eof $channel]} return
+        lappend ::failures "$name: ended without results"
+    } elseif {[string match "results *" $line]} {
+        lappend ::failures {*}[lassign $line - passed skipped]
+        incr ::passed $passed
+        incr ::skipped $skipped
+    } else {
+        puts [format "%-16s%s" $name $line]
+        return
+    }
+    close $channel
+    incr ::running -1
+}
+
+set started [clock seconds]
+foreach name $waiting {
+    start_unit $name
+    while {$running >= max($jobs, 1)} { vwait running }
+}
+while {$running} { vwait running }
 
 if {[llength $failures]} { puts "failed:\n  [join $failures "\n  "]" }
-puts "[expr {([clock milliseconds] - $started) / 1000}] seconds"
+puts "[expr {[clock seconds] - $started}] seconds"
 if {$skipped} { puts "$skipped skipped" }
-puts "$passed passed, $failed failed"
-exit [expr {$failed || !$passed}]
+puts "$passed passed, [llength $failures] failed"
+exit [expr {[llength $failures] || !$passed}]

@@ -5,7 +5,6 @@
 #   $c send GET key          only sends; `$c recv` returns the next reply
 #   $c wire GET key          sends a command and returns its raw reply
 #   $c bytes "PING\r\n"      sends raw bytes
-#   $c closed                whether the server closes the connection before the timeout
 #   $c destroy               closes the connection
 #
 # Null is returned as an empty string, a map as a flat list, and a boolean as 1 or 0. Use `wire` to
@@ -68,14 +67,6 @@ oo::class create Client {
     }
 
     method timeout {ms} { set timeout_ms $ms }
-
-    # The local address, as CLIENT LIST shows it.
-    method name {} { return [join [lrange [fconfigure $fd -sockname] 0 0] ""]:[lindex [fconfigure $fd -sockname] 2] }
-
-    method closed {} {
-        set failed [catch {while 1 { my Fill }} message]
-        return [expr {$failed && [string match "*closed*" $message]}]
-    }
 
     method recv {} {
         set line [my Line]

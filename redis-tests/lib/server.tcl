@@ -79,13 +79,13 @@ proc default_arguments {port dir} {
         --enable-debug-command yes --enable-protected-configs yes]
 }
 
-proc start_server {{directives {}} {keyless_args {}}} {
+proc start_server {{directives {}}} {
     for {set try 0} {$try < 5} {incr try} {
         set port [free_port]
         set dir [new_dir]
         set arguments [default_arguments $port $dir]
         foreach {name value} $directives { lappend arguments --$name $value }
-        set server [launch $dir [concat $arguments $keyless_args]]
+        set server [launch $dir $arguments]
         dict set server port $port
         if {[wait_until_up $server]} { return $server }
         set output [server_output $server]
@@ -177,18 +177,6 @@ proc info_field {section field {client ""}} {
     }
     return ""
 }
-
-# A line of CLIENT LIST as a dict.
-proc client_fields {line} {
-    set fields {}
-    foreach field [split [string trim $line] " "] {
-        set at [string first = $field]
-        dict set fields [string range $field 0 $at-1] [string range $field $at+1 end]
-    }
-    return $fields
-}
-
-proc config {name} { lindex [r CONFIG GET $name] 1 }
 
 # Runs redis-cli against the innermost server. Returns its output, standard error included.
 proc cli {args} {

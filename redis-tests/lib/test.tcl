@@ -2,26 +2,21 @@
 # databases.
 
 set ::passed 0
-set ::failed 0
+set ::failures {}
 set ::skipped 0
 set ::clients {}
 set ::client ""
 
-# `test name ?tag ...? body`. Tags: `ours` for behaviour of our server only (skipped for other
-# binaries); `keep` to keep the databases of the previous test.
+# `test name ?ours? body`. A test with the tag `ours` is skipped for other servers than ours.
 proc test {name args} {
     set tags [lrange $args 0 end-1]
     if {![string match $::only $name]} return
-    if {"ours" in $tags && ![is_ours]} {
-        incr ::skipped
-        puts "  skip  $name"
-        return
-    }
     set started [clock milliseconds]
     set failed [catch {
+        if {"ours" in $tags && ![is_ours]} { skip "only for our server" }
         if {[llength $::servers]} {
             set ::client [connect]
-            if {"keep" ni $tags} { r FLUSHALL }
+            r FLUSHALL
         }
         uplevel 1 [lindex $args end]
     } message options]
@@ -41,8 +36,7 @@ proc test {name args} {
         puts "  ok    $name ($took ms)"
         return
     }
-    incr ::failed
-    lappend ::failures "$::suite_file: $name: [string range [lindex [split $message \n] 0] 0 199]"
+    lappend ::failures "$::suite_file: $name: [string range [lindex [split $message \r\n] 0] 0 199]"
     puts "  FAIL  $name"
     puts [indent $message]
     if {![string match "assert:*" $message]} { puts [indent [dict get $options -errorinfo]] }
@@ -50,8 +44,9 @@ proc test {name args} {
 }
 
 # Ends the current test because something is missing on this machine. The test counts as skipped,
-# not as passed.
+# not as passed. With NO_SKIPS=1, it fails.
 proc skip {reason} {
+    if {[setting NO_SKIPS 0] eq "1"} { fail "NO_SKIPS forbids to skip: $reason" }
     return -code error -errorcode SKIP $reason
 }
 
@@ -135,5 +130,3 @@ proc wait_for {what condition {timeout_ms 5000}} {
         after 10
     }
 }
-
-proc same_members {a b} { expr {[lsort $a] eq [lsort $b]} }

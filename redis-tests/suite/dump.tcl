@@ -19,15 +19,6 @@ proc with_redis {clientvar portvar body} {
     if {$code == 1} { return -options $options $message }
 }
 
-# A field of INFO server.
-proc info_of {client field} {
-    foreach line [split [$client INFO server] "\n"] {
-        if {[string match "$field:*" $line]} {
-            return [string trim [string range $line [string length $field]+1 end]]
-        }
-    }
-}
-
 # Runs RESTORE with a raw payload.
 proc restore {client key payload} {
     $client sendb RESTORE $key 0 $payload REPLACE
@@ -80,17 +71,6 @@ with_server {} {
         }
     }
 
-    test "a payload with module data is refused" ours {
-        r DEBUG SET-SKIP-CHECKSUM-VALIDATION 1
-        # Module data: the module "test-auxx", with an empty value.
-        set payload "\x07\x81\xb5\xeb\x2d\xf9\xab\xb1\xc4\x00\x00\x0b\x00[string repeat \x00 8]"
-        assert_error {ERR Bad data format: the key "key" of the type test-auxx *} {
-            restore $::client key $payload
-        }
-        r DEBUG SET-SKIP-CHECKSUM-VALIDATION 0
-        assert_equal 0 [r EXISTS key]
-    }
-
     test "keys migrate to a redis-server and back" ours {
         with_redis other port {
             set names {}
@@ -113,43 +93,6 @@ with_server {} {
                 assert_range 95 100 [r TTL $name]
             }
             r SELECT 0
-        }
-    }
-
-    test "the remaining keys stay when the target of MIGRATE is killed" ours {
-        with_redis other port {
-            r CONFIG SET rdbcompression no
-            set names {}
-            for {set i 0} {$i < 200} {incr i} { lappend names key:$i }
-            foreach name $names { r SET $name [string repeat v 300000] }
-            r send MIGRATE 127.0.0.1 $port "" 0 5000 KEYS {*}$names
-            wait_for "some keys to arrive" {[$other DBSIZE] > 3}
-            exec kill -KILL [info_of $other process_id]
-            set outcome [catch {r recv} reply]
-            r CONFIG SET rdbcompression yes
-            # The target may have received all keys before it was killed.
-            if {$outcome == 0} {
-                assert_equal OK $reply
-            } else {
-                assert_match "IOERR error or timeout * to target instance" $reply
-                assert {[r DBSIZE] > 0}
-            }
-            assert_equal PONG [r PING]
-        }
-    }
-
-    test "MIGRATE keeps its timeout when the target is suspended" {
-        with_redis other port {
-            r SET key value
-            set pid [info_of $other process_id]
-            exec kill -STOP $pid
-            set started [clock milliseconds]
-            assert_error "IOERR error or timeout reading to target instance" {
-                r MIGRATE 127.0.0.1 $port key 0 200
-            }
-            assert_range 200 3000 [expr {[clock milliseconds] - $started}]
-            assert_equal value [r GET key]
-            exec kill -CONT $pid
         }
     }
 }

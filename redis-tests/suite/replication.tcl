@@ -78,7 +78,7 @@ foreach {way directives} {
 # Starts a server with a configuration file, which Sentinel rewrites.
 proc start_member {port primary} {
     set dir [new_dir]
-    set lines [list "port $port" "bind 127.0.0.1" "dir $dir" "save \"\""]
+    set lines [list "port $port" "bind 127.0.0.1" "dir $dir" "save \"\"" "repl-diskless-sync-delay 0"]
     if {$primary ne ""} { lappend lines "replicaof 127.0.0.1 $primary" }
     write_file $dir/redis.conf [join $lines "\n"]\n
     return [start_again $dir $port]

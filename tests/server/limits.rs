@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use crate::common::{Client, Node, encode, field, wait_until};
+use crate::common::{Client, Node, encode, field, number, wait_until};
 use redis_rust::Config;
 
 #[test]
@@ -188,4 +188,36 @@ fn unread_replies_stay_out_of_the_kernel_if_memory_is_a_percentage() {
 fn a_tiny_limit_for_clients_lets_an_operator_in() {
     let node = Node::configured(&[("maxmemory-clients", "1")]);
     node.connect().expect(&[("PING", "PONG"), ("CONFIG SET maxmemory-clients 0", "OK")]);
+}
+
+#[test]
+fn only_an_idle_client_is_closed_after_the_timeout() {
+    let node = Node::configured(&[("timeout", "1")]);
+    let mut subscriber = node.connect();
+    subscriber.run("SUBSCRIBE news");
+    assert!(node.connect().is_closed());
+    assert_eq!(subscriber.run("PING").texts(), ["pong", ""]);
+}
+
+#[test]
+fn each_policy_evicts_only_the_keys_that_it_may() {
+    let value = "x".repeat(10_000);
+    let policies = "allkeys-lru allkeys-lrm allkeys-lfu allkeys-random \
+                    volatile-lru volatile-lrm volatile-lfu volatile-random volatile-ttl";
+    for policy in policies.split(' ') {
+        let node = Node::configured(&[("maxmemory-policy", policy)]);
+        let mut client = node.connect();
+        client.run("SET lasting 1");
+        let limit = number(&mut client, "used_memory") + 500_000;
+        client.run(&format!("CONFIG SET maxmemory {limit}"));
+        for key in 0..100 {
+            assert_eq!(client.ask(&format!("SET {key} {value} EX 1000")), "OK", "{policy}");
+        }
+        wait_until(policy, || (1..=50).contains(&client.run("DBSIZE").int()));
+        client.run("CONFIG SET maxmemory 1");
+        let lasting = i64::from(policy.starts_with("volatile"));
+        wait_until(policy, || client.run("DBSIZE").int() == lasting);
+        wait_until(policy, || client.ask("SET new 1 EX 1000").starts_with("(error) OOM"));
+        assert_eq!(client.run("DEL lasting").int(), lasting, "{policy}");
+    }
 }

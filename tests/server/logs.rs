@@ -100,3 +100,27 @@ fn the_key_of_a_damaged_snapshot_is_hidden_on_request() {
         }
     }
 }
+
+/// Scripts and test containers wait for these lines.
+#[test]
+fn start_and_end_have_the_lines_of_redis() {
+    for signal in ["TERM", "INT"] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut program = Program::start(dir.path(), &["--save", "3600 1"]);
+        program.signal(signal);
+        assert_eq!(program.end().code(), Some(0));
+        let log = log_in(dir.path());
+        for line in [
+            "Configuration loaded",
+            "Server initialized",
+            "Ready to accept connections tcp",
+            &format!("Received SIG{signal} scheduling shutdown..."),
+            "User requested shutdown...",
+            "Saving the final RDB snapshot before exiting.",
+            "DB saved on disk",
+            "Redis is now ready to exit, bye bye...",
+        ] {
+            assert!(log.contains(line), "no {line} in {log}");
+        }
+    }
+}

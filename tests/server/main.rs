@@ -19,5 +19,6 @@ mod logs;
 mod pause;
 mod process;
 mod program;
+mod protocol;
 mod strangers;
 mod tls;

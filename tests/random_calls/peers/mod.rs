@@ -55,6 +55,8 @@ impl Peer {
     fn program(self) -> Option<PathBuf> {
         let path = env::var_os(self.variable()).filter(|path| !path.is_empty());
         if path.is_none() {
+            let is_needed = env::var("NO_SKIPS").is_ok_and(|it| it == "1");
+            assert!(!is_needed, "NO_SKIPS forbids to skip: {} names no server", self.variable());
             // The test harness would hide the output of `eprintln`.
             let _ = writeln!(io::stderr(), "skipped: {} names no server", self.variable());
         }
