@@ -57,6 +57,7 @@ type Load<'a> = (&'a str, &'a str, u64, Data);
 /// Commands, each with how often it runs.
 type Data = &'static [(u64, &'static str)];
 
+const KEYS: Data = &[(KEYSPACE, "SET key:# $")];
 const TAGGED: Data = &[(KEYSPACE, "SET {key}:# $")];
 const HASH: Data = &[(KEYSPACE, "HSET hash element:# $")];
 const ZSET: Data = &[(KEYSPACE, "ZADD zset # element:#")];
@@ -66,8 +67,8 @@ const SETS: Data = &[(10_000, "SADD {s}1 element:#"), (5000, "SADD {s}2 element:
 
 /// These loads run with all `PIPELINES`.
 const PLAIN: [Load; 3] = [
-    ("get", "get key:#", 1, &[]),
-    ("set", "set key:# $", 1, &[]),
+    ("get", "get key:#", 1, KEYS),
+    ("set", "set key:# $", 1, KEYS),
     ("lpush", "lpush queue $", 1, &[]),
 ];
 
@@ -104,7 +105,7 @@ fn run(options: &Options) -> Result {
     let compare = |load: Load, pipeline| compare(&table, options, load, pipeline);
     let with_all = |load: Load| PIPELINES.into_iter().try_for_each(|it| compare(load, it));
     if options.has("load") {
-        return options.all("load").iter().try_for_each(|line| with_all((line, line, 1, &[])));
+        return options.all("load").iter().try_for_each(|line| with_all((line, line, 1, KEYS)));
     }
     PLAIN.into_iter().try_for_each(with_all)?;
     let by_sha = |script: &str, rest| format!("evalsha {:x} {rest}", Sha1::digest(script));
@@ -112,9 +113,9 @@ fn run(options: &Options) -> Result {
     let composed: &[Load] = &[
         ("mget", &ten("mget", " {key}:#"), 4, TAGGED),
         ("mset", &ten("mset", " {key}:# $"), 4, TAGGED),
-        ("eval 1 call", &format!("eval {ONE_CALL} 1 key:#"), 2, &[]),
-        ("evalsha 1 call", &by_sha(ONE_CALL, "1 key:#"), 2, &[]),
-        ("evalsha 20 gets", &by_sha(TWENTY_GETS, "1 key:#"), 10, &[]),
+        ("eval 1 call", &format!("eval {ONE_CALL} 1 key:#"), 2, KEYS),
+        ("evalsha 1 call", &by_sha(ONE_CALL, "1 key:#"), 2, KEYS),
+        ("evalsha 20 gets", &by_sha(TWENTY_GETS, "1 key:#"), 10, KEYS),
         ("evalsha 20 calls", &by_sha(TWENTY_CALLS, "3 {s}:string {s}:count {s}:hash $"), 10, &[]),
     ];
     OF_TYPES.iter().chain(composed).try_for_each(|&load| compare(load, 16))?;
@@ -140,7 +141,7 @@ fn expand(command: &str, number: &str) -> String {
 fn start(spec: &Spec, data: Data, options: &Options) -> Result<Server> {
     let server = spec.start()?;
     let mut client = server.client()?;
-    for &(count, command) in [(KEYSPACE, "SET key:# $")].iter().chain(data) {
+    for &(count, command) in data {
         client.load_lines(count, |i| expand(command, &format!("{i:012}")))?;
     }
     for script in [ONE_CALL, TWENTY_GETS, TWENTY_CALLS] {
