@@ -31,7 +31,7 @@
 //! The [`guide`] is the manual. [`architecture`] describes how the crate is built.
 #![deny(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
-#![warn(missing_docs)]
+#![cfg_attr(not(feature = "internals"), warn(missing_docs))]
 
 #[doc = include_str!("architecture.md")]
 pub mod architecture {}
@@ -52,6 +52,9 @@ mod data;
 mod dispatch;
 mod durability;
 mod http;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod internals;
 mod io;
 mod keyspace;
 mod log;

@@ -58,6 +58,7 @@ const FOLDERS: &[&str] = &[
     "cli",
     "program",
     "testing",
+    "internals",
     "simulator",
     "lib",
     "main",

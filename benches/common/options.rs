@@ -75,7 +75,7 @@ pub fn main(program: &str, built: Option<&str>, subcommands: &[Subcommand]) -> E
     // Cargo adds this argument.
     let mut args = std::env::args().skip(1).filter(|arg| arg != "--bench");
     let name = args.next().unwrap_or("--help".into());
-    let usage = format!("usage: cargo bench --bench {program} --");
+    let usage = format!("usage: {program}");
     let Some(subcommand) = subcommands.iter().find(|it| it.name == name) else {
         println!("{usage} SUBCOMMAND [--help]\n");
         for Subcommand { name, about, .. } in subcommands {

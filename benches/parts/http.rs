@@ -7,13 +7,14 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use bench::{Options, Result, Subcommand, figure, print_head, print_row};
-use redis_rust::base::limits::SLOTS;
-use redis_rust::base::rng::Rng;
-use redis_rust::cluster::Founder;
-use redis_rust::cluster::{Address, Cluster, NodeId, Settings, ShardId};
-use redis_rust::core::{Core, Now};
-use redis_rust::value::NewValue;
-use redis_rust::{Config, commands, http};
+use redis_rust::Config;
+use redis_rust::internals::base::limits::SLOTS;
+use redis_rust::internals::base::rng::Rng;
+use redis_rust::internals::cluster::Founder;
+use redis_rust::internals::cluster::{Address, Cluster, NodeId, Settings, ShardId};
+use redis_rust::internals::core::{Core, Now};
+use redis_rust::internals::value::NewValue;
+use redis_rust::internals::{commands, http};
 
 pub const SUBCOMMAND: Subcommand = Subcommand {
     name: "http",

@@ -1,4 +1,5 @@
-//! Parts of our server, in this process: `cargo bench --bench parts -- --help`.
+//! Parts of our server, in this process:
+//! `cargo bench --features internals --bench parts -- --help`.
 
 mod bus;
 mod founding;

@@ -4,11 +4,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use redis_rust::base::rng::Rng;
-use redis_rust::cluster::entries::EntrySource;
-use redis_rust::cluster::wire::MessageKind;
-use redis_rust::cluster::{Action, Cluster, Env, LinkId, LogProgress, Settings, State};
-use redis_rust::keyspace::Slot;
+use redis_rust::internals::base::rng::Rng;
+use redis_rust::internals::cluster::entries::EntrySource;
+use redis_rust::internals::cluster::wire::MessageKind;
+use redis_rust::internals::cluster::{Action, Cluster, Env, LinkId, LogProgress, Settings, State};
+use redis_rust::internals::keyspace::Slot;
 use rustc_hash::FxHashMap;
 
 use crate::founding::{IP, START_MS, env, founder, node_at, settings, slots_of};
@@ -119,7 +119,7 @@ impl Network {
             for node in self.shape.nodes_beside(shard) {
                 let cluster = &mut self.nodes[node].cluster;
                 cluster.settings = Settings {
-                    replicas_to_ack: redis_rust::shard::Acks::fixed(acks),
+                    replicas_to_ack: redis_rust::internals::shard::Acks::fixed(acks),
                     ..settings(node)
                 };
                 cluster.apply_settings();

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use bench::{Options, Result, Subcommand, figure, print_head, print_row};
 use bytes::Bytes;
-use redis_rust::autopilot::{self, Autopilot, Facts, Measured};
-use redis_rust::base::rng::Rng;
-use redis_rust::cluster::{Action, Cluster, LinkId, Seed};
-use redis_rust::planner::SlotUse;
+use redis_rust::internals::autopilot::{self, Autopilot, Facts, Measured};
+use redis_rust::internals::base::rng::Rng;
+use redis_rust::internals::cluster::{Action, Cluster, LinkId, Seed};
+use redis_rust::internals::planner::SlotUse;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::founding::{IP, START_MS, env, founder, node_at, settings, slots_of};

@@ -4,10 +4,10 @@
 use std::hint::black_box;
 
 use bench::{Options, Result, Subcommand};
-use redis_rust::base::limits::PIPELINE_BATCH;
-use redis_rust::base::long_double::LongDouble;
-use redis_rust::base::numbers::{parse_f64, parse_i64, write_double};
-use redis_rust::resp::{Batch, Limits, Parser, Sender};
+use redis_rust::internals::base::limits::PIPELINE_BATCH;
+use redis_rust::internals::base::long_double::LongDouble;
+use redis_rust::internals::base::numbers::{parse_f64, parse_i64, write_double};
+use redis_rust::internals::resp::{Batch, Limits, Parser, Sender};
 
 use crate::timing::Timer;
 

@@ -5,11 +5,11 @@ use std::hint::black_box;
 
 use bench::{Options, Result, Subcommand};
 use redis_rust::Config;
-use redis_rust::clients::Client;
-use redis_rust::core::{Core, Now};
-use redis_rust::dispatch::Table;
-use redis_rust::dispatch::execute::{Request, process};
-use redis_rust::resp::OwnedArgs;
+use redis_rust::internals::clients::Client;
+use redis_rust::internals::core::{Core, Now};
+use redis_rust::internals::dispatch::Table;
+use redis_rust::internals::dispatch::execute::{Request, process};
+use redis_rust::internals::resp::OwnedArgs;
 
 use crate::timing::Timer;
 
@@ -29,7 +29,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let config = Config::default();
-        let table = redis_rust::commands::table(&config).expect("the table builds");
+        let table = redis_rust::internals::commands::table(&config).expect("the table builds");
         let now = Now::at(1_700_000_000_000_000);
         let mut core = Core::new(config, table.full_names(), now);
         let token = core.clients.add(now.ms());

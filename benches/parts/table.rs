@@ -4,8 +4,8 @@
 use std::time::Instant;
 
 use bench::{Options, Result, Subcommand};
-use redis_rust::base::{hash::hash, rng::Rng};
-use redis_rust::data::hashtable::{Entry, Table};
+use redis_rust::internals::base::{hash::hash, rng::Rng};
+use redis_rust::internals::data::hashtable::{Entry, Table};
 
 use crate::timing::Timer;
 
