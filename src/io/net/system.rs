@@ -54,7 +54,30 @@ impl Net for SystemNet {
     }
 
     fn resolve(&self, host: &str) -> io::Result<Vec<IpAddr>> {
+        avoid_nss_modules();
         Ok((host, 0).to_socket_addrs()?.map(|address| address.ip()).collect())
+    }
+}
+
+/// Limits a static program to the sources of names that are built into glibc. Otherwise glibc loads
+/// the modules that /etc/nsswitch.conf names, and some of them, such as `myhostname`, crash there.
+#[allow(unsafe_code)]
+fn avoid_nss_modules() {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    {
+        use std::ffi::{c_char, c_int};
+        use std::sync::Once;
+
+        unsafe extern "C" {
+            fn __nss_configure_lookup(database: *const c_char, sources: *const c_char) -> c_int;
+        }
+        static CONFIGURED: Once = Once::new();
+        // SAFETY: all texts end with NUL. No lookup of a node runs at the same time, because each
+        // lookup first waits for `CONFIGURED`.
+        CONFIGURED.call_once(|| unsafe {
+            __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr());
+            __nss_configure_lookup(c"group".as_ptr(), c"files".as_ptr());
+        });
     }
 }
 
@@ -88,6 +111,7 @@ fn group_id(group: &[u8]) -> io::Result<u32> {
     if let Some(number) = str::from_utf8(group).ok().and_then(|digits| digits.parse().ok()) {
         return Ok(number);
     }
+    avoid_nss_modules();
     let name = CString::new(group)?;
     let (mut entry, mut found) = (MaybeUninit::uninit(), ptr::null_mut());
     // The entry includes the names of all members.
