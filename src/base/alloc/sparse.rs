@@ -23,8 +23,10 @@ mod slabs {
     pub(super) fn set_thread_cache(_: bool) {}
 }
 
+/// The size of jemalloc's pages. On aarch64, it is the greatest size that a kernel may have.
+const PAGE_BYTES: usize = if cfg!(target_arch = "aarch64") { 64 << 10 } else { 4 << 10 };
 /// The greatest size of an allocation in a slab. Longer allocations have pages of their own.
-const SLAB_ITEM_BYTES_MAX: usize = 14 << 10;
+const SLAB_ITEM_BYTES_MAX: usize = PAGE_BYTES * 7 / 2;
 
 /// Whether a [`Mover`] can find sparse slabs. This needs jemalloc.
 pub const FINDS_SPARSE_SLABS: bool = cfg!(feature = "jemalloc");
