@@ -43,12 +43,12 @@ def free_ports(count):
 
 
 def wait(condition, what):
-    """Waits until a condition is true. Errors of nodes count as false."""
+    """Waits until a condition is true, and returns its value. Errors of nodes count as false."""
     until = time.monotonic() + WAIT_S
     while time.monotonic() < until:
         try:
-            if condition():
-                return
+            if value := condition():
+                return value
         except (OSError, Refused):
             pass
         time.sleep(0.05)
