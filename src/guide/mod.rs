@@ -23,6 +23,7 @@
 //! | [`differences`] | all intended differences from Redis 7.2 |
 //! | [`limits`] | what is missing |
 //! | [`testing`] | tests, simulations and benchmarks |
+//! | [`changes`] | the releases, stable formats, how to upgrade |
 
 #[doc = include_str!("running.md")]
 pub mod running {}
@@ -83,3 +84,6 @@ pub mod limits {}
 
 #[doc = include_str!("testing.md")]
 pub mod testing {}
+
+#[doc = include_str!("changes.md")]
+pub mod changes {}
