@@ -1,0 +1,70 @@
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  nightly:
+    name: ${{ matrix.part }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [kubernetes, compose, upgrade, redis, valkey, seeds, models, asan, miri, fuzz]
+        include:
+          - { part: redis, suite: redis/redis, tag: 7.2.6, variable: REDIS_SOURCE }
+          - { part: valkey, suite: valkey-io/valkey, tag: 9.1.0, variable: VALKEY_SOURCE }
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+          # The upgrade starts from an earlier commit.
+          fetch-depth: 0
+      - uses: ./.github/actions/setup
+
+      - name: Get the Tcl tests
+        if: matrix.suite
+        run: |
+          git clone --depth 1 --branch ${{ matrix.tag }} \
+            "$GITHUB_SERVER_URL/${{ matrix.suite }}" "$RUNNER_TEMP/suite"
+          echo "${{ matrix.variable }}=$RUNNER_TEMP/suite" >>"$GITHUB_ENV"
+
+      - if: matrix.part == 'miri'
+        run: rustup toolchain install nightly --profile minimal --component miri,rust-src
+
+      - if: matrix.part == 'kubernetes'
+        uses: helm/kind-action@v1
+        with:
+          config: .github/kind.yaml
+      - if: matrix.part == 'kubernetes'
+        run: echo "KUBECONFIG=$HOME/.kube/config" >>"$GITHUB_ENV"
+
+      - run: .ci/nightly ${{ matrix.part }}
+
+      - name: Keep the logs and the findings
+        if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: ${{ matrix.part }}
+          path: |
+            /tmp/redis-*-logs
+            /tmp/upgrade.*
+            ~/.cache/redis-rust/fuzz
+          if-no-files-found: ignore
+
+  # An advisory can appear while the code stays the same.
+  advisories:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: .ci/check deny
