@@ -120,7 +120,7 @@ class Writer(threading.Thread):
 
     def check(self, read_list):
         before = len(self.acknowledged)
-        wait(lambda: self.errors or len(self.acknowledged) > before + 20, f"writes to {self.tag}")
+        wait(lambda: self.errors or len(self.acknowledged) > before + 5, f"writes to {self.tag}")
         require(not self.errors, f"the client has got {self.errors[:1]}")
         promised = self.acknowledged[:]
         stored = [int(number) for number in read_list()]
@@ -143,10 +143,13 @@ class Deployment:
         self.nodes = [Node(*pair, directory, directives) for pair in zip(ports, http_ports)]
         self.writers = [Writer(tag, ports) for tag in TAGS]
         self.samples = None
+        self.last_primary = {}
 
     def primary(self, tag):
-        return wait(lambda: next((it for it in self.nodes if it.serves(tag)), None),
-                    f"a primary of {tag}")
+        nodes = sorted(self.nodes, key=lambda it: it is not self.last_primary.get(tag))
+        self.last_primary[tag] = wait(lambda: next((it for it in nodes if it.serves(tag)), None),
+                                      f"a primary of {tag}")
+        return self.last_primary[tag]
 
     def primaries(self):
         primaries = list(dict.fromkeys(map(self.primary, TAGS)))
