@@ -36,7 +36,10 @@ jobs:
           echo "${{ matrix.variable }}=$RUNNER_TEMP/suite" >>"$GITHUB_ENV"
 
       - if: matrix.part == 'miri'
-        run: rustup toolchain install nightly --profile minimal --component miri,rust-src
+        run: |
+          rustup toolchain install nightly --profile minimal --component miri,rust-src
+          rustup default nightly
+          cargo miri setup
 
       - if: matrix.part == 'kubernetes'
         uses: helm/kind-action@v1
