@@ -85,6 +85,7 @@ stop_unit() {
         fi
         fields=$(cat "/proc/$pid/stat" 2>/dev/null) || continue
         fields=${fields##*) }
+        # shellcheck disable=SC2086 # Each field becomes an argument.
         set -- $fields
         [ "${4:-}" = "$unit_session" ] && kill -KILL "$pid" 2>/dev/null
     done
@@ -119,6 +120,7 @@ claim_base_port() {
 # The test that began last. The suite writes its name into the logs of the servers.
 running_test() {
     local newest
+    # shellcheck disable=SC2012 # The suite chooses plain names.
     newest=$(ls -t "$scratch"/tree/tests/tmp/*/stdout 2>/dev/null | head -n 1)
     [ -z "$newest" ] ||
         sed -nE 's/^### Starting (server for )?test (.*) in tests\/.*/\2/p' "$newest" | tail -n 1
@@ -141,7 +143,7 @@ run_once() {
         set -- tests/cluster/run.tcl $tls_option --single "${unit#cluster:}.tcl"
     else
         set -- tests/test_helper.tcl --single "$unit" --clients 1 --durable \
-            --baseport $base --portcount 1000 --skipfile "$skipfile" $tls_option
+            --baseport "$base" --portcount 1000 --skipfile "$skipfile" $tls_option
     fi
     (cd "$scratch/tree" && TERM=dumb exec setsid tclsh "$@") \
         >"$log" 2>&1 </dev/null {lock}>&- &
@@ -219,7 +221,8 @@ run_unit() {
         culprit=$hanging
         [[ $isolate = 0 || -n $culprit ]] ||
             culprit=$(results "$unit" | sed -n 's/^failed\t\([^(]\)/\1/p' | head -n 1)
-        [[ -n $culprit && $unit != cluster:* ]] && ! grep -Fxq -- "$culprit" "$skipfile" || break
+        [[ -n $culprit && $unit != cluster:* ]] || break
+        grep -Fxq -- "$culprit" "$skipfile" && break
         printf 'failed\t%s\n' "$culprit" >>"$stem.results"
         [ -z "$hanging" ] || echo "$unit hangs in: $hanging"
         [ $((run += 1)) -le "$reruns" ] || break
@@ -259,6 +262,7 @@ print_unit() {
 # A unit counts with at most as many tests as the real server passes. Redis's cluster tests are a
 # suite of their own.
 print_totals() {
+    # shellcheck disable=SC2046 # Each sum becomes an argument.
     print_row total $(awk '{ for (i = 2; i <= 5; i++) sum[i] += $i }
                            END { print sum[2], sum[3], sum[4], sum[5] }' "$scratch/counts")
     awk -v real="$real_name" '
