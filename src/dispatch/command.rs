@@ -333,7 +333,7 @@ pub struct Command {
     pub group: Group,
     /// The purpose of the command in one line.
     pub summary: &'static str,
-    /// The arguments in the notation of [`super::syntax`].
+    /// The arguments in the notation of `syntax.rs`.
     pub syntax: &'static str,
     /// The time complexity. Empty if not declared.
     pub complexity: &'static str,
