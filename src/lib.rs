@@ -35,6 +35,8 @@
 
 #[doc = include_str!("architecture.md")]
 pub mod architecture {}
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod guide;
 
 mod acl;

@@ -60,6 +60,7 @@ const FOLDERS: &[&str] = &[
     "testing",
     "internals",
     "simulator",
+    "fuzz",
     "lib",
     "main",
 ];
@@ -117,7 +118,7 @@ impl Source {
 
     /// The code that is part of the program.
     fn without_tests(&self) -> &str {
-        if self.path.contains("tests") || self.is_in("simulator") {
+        if self.path.contains("tests") || self.is_in("simulator") || self.is_in("fuzz") {
             return "";
         }
         self.code.split("mod tests {").next().unwrap_or_default()

@@ -331,10 +331,5 @@ mod tests {
             manifest.add_increment(&name);
             prop_assert_eq!(Manifest::parse(&manifest.to_text()), Ok(manifest));
         }
-
-        #[test]
-        fn any_text_can_be_parsed(text in "(file|seq|type|[ab\"/#]|[ \n0-9]|b|i|h){0,60}") {
-            let _ = Manifest::parse(text.as_bytes());
-        }
     }
 }

@@ -44,12 +44,12 @@
 mod annotations;
 mod appender;
 pub mod check;
-mod checksum;
+pub mod checksum;
 pub mod commands;
 mod files;
 mod lease;
 mod load;
-mod manifest;
+pub mod manifest;
 mod rewrite;
 mod synced_length;
 mod unsynced;

@@ -10,6 +10,8 @@
 
 #[cfg(feature = "jemalloc")]
 mod blocks;
+#[cfg(fuzzing)]
+mod counted;
 #[cfg(feature = "jemalloc")]
 mod slabs;
 mod spare;
@@ -20,6 +22,8 @@ pub use sparse::{FINDS_SPARSE_SLABS, Mover};
 
 #[cfg(feature = "jemalloc")]
 pub use blocks::{defer_unmapping, take_freed};
+#[cfg(fuzzing)]
+pub use counted::thread_allocated;
 #[cfg(feature = "jemalloc")]
 pub use jemalloc::*;
 #[cfg(not(feature = "jemalloc"))]

@@ -14,7 +14,7 @@ static SEED: [AtomicU64; 2] = [AtomicU64::new(0), AtomicU64::new(0)];
 /// the process already has a seed that is not derived from `phrase`.
 pub fn choose_seed(phrase: Option<&[u8]>) -> bool {
     static CHOSEN: OnceLock<[u64; 2]> = OnceLock::new();
-    if cfg!(test) {
+    if cfg!(any(test, fuzzing)) {
         // Unit tests share one process. When the first node starts, other tests already have keys.
         return true;
     }

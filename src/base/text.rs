@@ -237,14 +237,14 @@ const JSON_ESCAPED: [bool; 256] = {
     escaped
 };
 
-/// Parses hexadecimal digits. Ignores blanks and `-`. Tests write `-` for no bytes.
 /// Whether a name is short, printable text, so that it fits into a line of INFO.
 pub fn is_label(name: &[u8]) -> bool {
     name.len() <= super::limits::NODE_NAME_BYTES_MAX
         && str::from_utf8(name).is_ok_and(|text| !text.contains(char::is_control))
 }
 
-#[cfg(test)]
+/// Parses hexadecimal digits. Ignores blanks and `-`. Tests write `-` for no bytes.
+#[cfg(any(test, fuzzing))]
 pub fn from_hex(text: &str) -> Vec<u8> {
     let is_digit = |c: &char| !matches!(c, ' ' | '-');
     let digits = text.chars().filter(is_digit).map(|c| c.to_digit(16).expect("hexadecimal digits"));

@@ -56,6 +56,8 @@ mod receive;
 mod redis_rules;
 mod role;
 mod routing;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod samples;
 mod settings;
 mod slot_states;
 mod start;

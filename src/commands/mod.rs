@@ -38,8 +38,6 @@ pub mod persistence;
 pub mod pubsub;
 pub mod replicaof;
 pub mod replication;
-#[cfg(test)]
-mod restore_fuzz;
 mod scan;
 pub mod scripting;
 mod sentinel;

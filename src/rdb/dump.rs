@@ -280,28 +280,5 @@ mod tests {
             }
             prop_assert_eq!(restored(&payload, Checksum::Verified), Err(None));
         }
-
-        /// Damage with a correct checksum must not cause a panic, nor a string above the limit.
-        #[test]
-        fn damage_with_a_correct_checksum_does_no_harm(
-            which in any::<prop::sample::Index>(),
-            places in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
-            cut in any::<prop::sample::Index>(),
-        ) {
-            let vectors: Vec<_> = vectors().collect();
-            let mut body = which.get(&vectors).1.clone();
-            body.truncate(body.len() - 10);
-            for (at, byte) in places {
-                // Most damage goes to the first bytes, which contain lengths.
-                let upto = body.len().min(12);
-                body[at.index(upto)] = byte;
-            }
-            body.truncate(1 + cut.index(2 * body.len()));
-            let mut payload = body;
-            payload.extend_from_slice(&[0; 10]);
-            if let Ok(text) = restored(&signed(payload), Checksum::Verified) {
-                prop_assert!(text.len() <= LIMITS.string_bytes_max);
-            }
-        }
     }
 }

@@ -119,7 +119,6 @@ mod tests {
     use crate::rdb::{WriteOptions, tests, value};
     use crate::value::list::{Direction, Limits};
     use crate::value::{NewValue, Value, ValueRef};
-    use proptest::prelude::*;
 
     /// Payloads of lists from Redis 7.2.6. The columns are list-max-listpack-size,
     /// list-compress-depth and the packed threshold, then the elements in hex, then the payload.
@@ -222,36 +221,6 @@ mod tests {
         ];
         for (bytes, expected) in cases {
             assert_eq!(read(bytes, limits), Err(expected), "{bytes:02x?}");
-        }
-    }
-
-    proptest! {
-        #![proptest_config(ProptestConfig::with_cases(1000))]
-
-        /// Damage with a correct checksum must do no harm, whether it is noticed or not.
-        #[test]
-        fn damage_does_no_harm(
-            which in any::<prop::sample::Index>(),
-            places in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
-            kind in prop::sample::select(vec![0u8, 0, 0, 1, 10, 14]),
-            cut in any::<prop::sample::Index>(),
-            front: bool,
-        ) {
-            let mut vectors = vectors();
-            let Vector { limits, mut body, .. } = vectors.swap_remove(which.index(vectors.len()));
-            for (at, byte) in places {
-                let upto = if front { body.len().min(24) } else { body.len() };
-                body[at.index(upto)] = byte;
-            }
-            body.truncate(1 + cut.index(4 * body.len()));
-            body[0] = if kind == 0 { 18 } else { kind };
-            if let Ok(mut list) = read(&body, limits) {
-                prop_assert_eq!(contents(&list).len(), list.len());
-                let again = read(&written(&list, true), limits).expect("a list");
-                prop_assert_eq!(contents(&again), contents(&list));
-                list.replace(list.len() / 2, b"changed", &limits.list);
-                list.remove_range(list.len() / 2, 1);
-            }
         }
     }
 }

@@ -198,32 +198,5 @@ mod tests {
             prop_assert_eq!(copy.as_ref(), Ok(&set));
             prop_assert_eq!(copy.map(|copy| copy.encoding()), Ok(set.encoding()));
         }
-
-        /// Damage must be refused, or the result must be a valid set.
-        #[test]
-        fn damage_does_no_harm(
-            which in any::<prop::sample::Index>(),
-            places in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..5),
-            cut in prop::option::weighted(0.2, any::<prop::sample::Index>()),
-        ) {
-            let mut bytes = which.get(&vectors()).2.clone();
-            for (at, byte) in places {
-                // Most damage goes to the first bytes, which contain lengths.
-                let upto = bytes.len().min(24);
-                bytes[at.index(upto)] = byte;
-            }
-            if let Some(cut) = cut {
-                bytes.truncate(cut.index(bytes.len()));
-            }
-            if let Ok(mut set) = read(&bytes, LIMITS) {
-                prop_assert!(!set.is_empty());
-                let members: Vec<_> = set.iter().map(|member| member.to_vec()).collect();
-                prop_assert_eq!(members.len(), set.len());
-                for member in members {
-                    prop_assert!(set.contains(&member) && set.remove(&member));
-                }
-                prop_assert!(set.is_empty());
-            }
-        }
     }
 }

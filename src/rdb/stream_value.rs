@@ -302,7 +302,6 @@ fn read_consumer(
 mod tests {
     use super::super::{WriteOptions, tests, value};
     use super::*;
-    use crate::base::rng::Rng;
     use crate::value::stream::Limits;
     use crate::value::{NewValue, Value, ValueRef};
 
@@ -497,47 +496,5 @@ mod tests {
         // A length that is greater than the rest of the payload.
         assert_eq!(read(b"\x15\x81\xff\xff\xff\xff\xff\xff\xff\xff"), Err(Corrupt::Truncated));
         assert_eq!(with(b"\x81\xff\xff\xff\xff\xff\xff\xff\xff"), Err(Corrupt::Truncated));
-    }
-
-    /// If damaged bytes can be read, the result must be a valid stream.
-    #[test]
-    fn damage_does_no_harm() {
-        let mut rng = Rng::seeded(17);
-        for (_, whole) in vectors().chain(newer_vectors()) {
-            for _ in 0..3000 {
-                let mut bytes = whole.clone();
-                for _ in 0..1 + rng.below(3) {
-                    let at = 1 + rng.below(bytes.len() as u64 - 1) as usize;
-                    bytes[at] = match rng.below(3) {
-                        0 => rng.next_u64() as u8,
-                        1 => bytes[at] ^ 1 << rng.below(8),
-                        _ => bytes[at].wrapping_add(1),
-                    };
-                }
-                if rng.below(8) == 0 {
-                    bytes.truncate(1 + rng.below(bytes.len() as u64) as usize);
-                }
-                if !matches!(bytes[0], STREAM | STREAM_2 | 21 | 26 | 27) {
-                    continue;
-                }
-                if let Ok(mut stream) = read(&bytes) {
-                    assert_eq!(read(&written(&stream)).as_ref(), Ok(&stream));
-                    use_up(&mut stream);
-                }
-            }
-        }
-    }
-
-    /// Iterates over a stream in both directions, then removes all entries.
-    fn use_up(stream: &mut Stream) {
-        let ids: Vec<_> = stream.log().range(Id::MIN, Id::MAX).map(|entry| entry.id).collect();
-        let fields = |stream: &Stream| -> usize {
-            stream.log().range_back(Id::MIN, Id::MAX).map(|entry| entry.fields().count()).sum()
-        };
-        assert_eq!(ids.len() as u64, stream.len());
-        fields(stream);
-        assert_eq!(stream.remove(&ids), ids.len() as u64);
-        assert_eq!((stream.len(), fields(stream)), (0, 0));
-        stream.expire_idempotent_ids(u64::MAX, usize::MAX);
     }
 }

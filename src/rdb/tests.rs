@@ -517,28 +517,6 @@ proptest! {
         file[at] ^= 1 << bit;
         prop_assert!(read(&file[..], true).is_err());
     }
-
-    /// Any bytes can be read without using much more memory than the file's size.
-    #[test]
-    fn damage_does_no_harm(
-        which in 0..4usize,
-        places in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
-        cut in any::<prop::sample::Index>(),
-        shortens: bool,
-    ) {
-        let mut file = [PLAIN, LRU, LFU, OLDER][which].to_vec();
-        for (at, byte) in places {
-            let at = at.index(file.len());
-            file[at] = byte;
-        }
-        if shortens {
-            file.truncate(cut.index(file.len()));
-        }
-        if let Ok(contents) = read(&file[..], false) {
-            let held: usize = contents.keys.iter().map(|((_, k), (v, _))| k.len() + v.len()).sum();
-            prop_assert!(held <= 100 * file.len());
-        }
-    }
 }
 
 /// Big values collect their elements first, and look for duplicates at the end.

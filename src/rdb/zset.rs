@@ -101,7 +101,6 @@ fn of_listpack(pairs: Listpack, limits: ReadLimits) -> Result<Zset, Corrupt> {
 mod tests {
     use super::super::{WriteOptions, tests, value};
     use super::*;
-    use crate::base::rng::Rng;
     use crate::value::{Encoding, NewValue, Value, ValueRef};
     use proptest::prelude::*;
 
@@ -185,36 +184,6 @@ mod tests {
         ];
         for (bytes, expected) in cases {
             assert_eq!(read(bytes), Err(expected), "{}", bytes.escape_ascii());
-        }
-    }
-
-    /// If damaged bytes can be read, the result must be a valid sorted set.
-    #[test]
-    fn damage_does_no_harm() {
-        let mut rng = Rng::seeded(12);
-        for (_, _, whole) in vectors() {
-            for _ in 0..2000 {
-                let mut bytes = whole.clone();
-                for _ in 0..1 + rng.below(3) {
-                    // Most damage goes to the first bytes, which contain lengths.
-                    let reach = if rng.below(2) == 0 { 40 } else { bytes.len() };
-                    let at = 1 + rng.below(reach.min(bytes.len()) as u64 - 1) as usize;
-                    bytes[at] = match rng.below(3) {
-                        0 => rng.next_u64() as u8,
-                        1 => bytes[at] ^ 1 << rng.below(8),
-                        _ => bytes[at].wrapping_add(1),
-                    };
-                }
-                if rng.below(8) == 0 {
-                    bytes.truncate(1 + rng.below(bytes.len() as u64) as usize);
-                }
-                if let Ok(mut zset) = read(&bytes) {
-                    assert_eq!(read(&written(&zset, false)).as_ref(), Ok(&zset));
-                    let members: Vec<_> = zset.iter().map(|(member, _)| member.to_vec()).collect();
-                    assert!(members.iter().all(|member| zset.remove(member).is_some()));
-                    assert!(zset.is_empty());
-                }
-            }
         }
     }
 

@@ -7,6 +7,8 @@ pub mod error;
 mod growth;
 pub mod outgoing;
 pub mod output;
+#[cfg(any(test, fuzzing))]
+pub mod reference;
 pub mod reply;
 pub mod request;
 #[cfg(test)]

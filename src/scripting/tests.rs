@@ -671,8 +671,6 @@ proptest! {
     fn random_bytes_never_make_libraries_panic(bytes in prop::collection::vec(any::<u8>(), 0..60)) {
         let mut engine = engine();
         for text in [
-            "return pcall(cjson.decode, ARGV[1])",
-            "return pcall(cmsgpack.unpack, ARGV[1])",
             "return pcall(struct.unpack, ARGV[1], ARGV[1])",
             "return pcall(struct.unpack, 'i8>i3!4bc0s', ARGV[1])",
             "return pcall(struct.pack, ARGV[1], 1, 'a', 2, 'b', 3)",

@@ -178,14 +178,4 @@ proptest! {
         prop_assert_eq!(usable, ends[whole] as u64);
         prop_assert_eq!(found.is_none(), cut == ends[whole] && zeros == 0);
     }
-
-    #[test]
-    fn any_bytes_can_be_read(bytes in prop::collection::vec(
-        prop::sample::select(b"*$#-0123\r\nab\0".to_vec()), 0..60,
-    )) {
-        let (_, found, usable) = read(&bytes, 5);
-        prop_assert!(usable <= bytes.len() as u64);
-        prop_assert!(found.is_none_or(|(_, at)| at <= bytes.len() as u64));
-        prop_assert_eq!(read(&bytes, 5), read(&bytes, 1000));
-    }
 }

@@ -307,31 +307,4 @@ proptest! {
         }
         prop_assert_eq!(Listpack::from(&open), model);
     }
-
-    /// A listpack with one or two damaged bytes is refused or can be used safely.
-    #[test]
-    fn damaged_bytes_do_no_harm(
-        elements in prop::collection::vec(element(), 0..8),
-        places in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..3),
-        cut in prop::option::weighted(0.1, any::<prop::sample::Index>()),
-    ) {
-        let mut bytes = listpack(&elements).as_bytes().to_vec();
-        for (at, byte) in places {
-            let upto = bytes.len();
-            bytes[at.index(upto)] = byte;
-        }
-        if let Some(at) = cut {
-            bytes.truncate(at.index(bytes.len()));
-        }
-        if let Ok(mut damaged) = Listpack::from_bytes(&bytes) {
-            prop_assert_eq!(damaged.as_bytes(), bytes);
-            let mut model = contents(&damaged);
-            prop_assert_eq!(damaged.iter().rev().count(), model.len());
-            while let Some(first) = damaged.first() {
-                prop_assert_eq!(damaged.at(first).to_vec(), model.remove(0));
-                damaged.remove(first, 1);
-            }
-            prop_assert!(model.is_empty());
-        }
-    }
 }

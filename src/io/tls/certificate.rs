@@ -1,9 +1,10 @@
 //! The fields of a certificate (RFC 5280) that `webpki` does not return or does not check.
 //! `x509_parser` reads them. A damaged or repeated extension allows nothing.
 
-use rustls::pki_types::{SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{DnsName, SubjectPublicKeyInfoDer, UnixTime};
 use x509_parser::prelude::{
-    FromDer, GeneralName, KeyUsage, ParsedExtension, X509Certificate, X509Extension, X509Version,
+    FromDer, GeneralName, GeneralSubtree, KeyUsage, ParsedExtension, X509Certificate,
+    X509Extension, X509Version,
 };
 
 /// The side of the connection that shows a certificate.
@@ -50,13 +51,34 @@ impl<'a> Certificate<'a> {
 
     /// The URIs among the alternative names of the subject.
     pub fn uris(&self) -> Vec<&[u8]> {
-        let names = self.0.subject_alternative_name().ok().flatten();
-        let names = names.into_iter().flat_map(|names| &names.value.general_names);
         let uri = |name: &GeneralName<'a>| match *name {
             GeneralName::URI(uri) => Some(uri.as_bytes()),
             _ => None,
         };
-        names.filter_map(uri).collect()
+        self.alternative_names().filter_map(uri).collect()
+    }
+
+    fn alternative_names(&self) -> impl Iterator<Item = &GeneralName<'a>> {
+        let names = self.0.subject_alternative_name().ok().flatten();
+        names.into_iter().flat_map(|names| &names.value.general_names)
+    }
+
+    /// Whether the name constraints of an authority allow the names that may log `peer` in. As in
+    /// OpenSSL, a common name such as `db.example.com` counts only if `peer` has no host name.
+    pub fn allows_common_names_of(&self, peer: &Certificate<'_>) -> bool {
+        if peer.alternative_names().any(|name| matches!(name, GeneralName::DNSName(_))) {
+            return true;
+        }
+        let is_host_name = |name: &&[u8]| name.contains(&b'.') && DnsName::try_from(*name).is_ok();
+        peer.common_names().into_iter().filter(is_host_name).all(|name| self.allows_host(name))
+    }
+
+    fn allows_host(&self, host: &[u8]) -> bool {
+        let Ok(constraints) = self.0.name_constraints() else { return false };
+        constraints.is_none_or(|it| {
+            is_in_any(host, &it.value.permitted_subtrees) != Some(false)
+                && is_in_any(host, &it.value.excluded_subtrees) != Some(true)
+        })
     }
 
     /// Whether the subject of `other` is the issuer of this certificate. No signature is checked.
@@ -124,15 +146,25 @@ impl<'a> Certificate<'a> {
     }
 }
 
+/// Whether a host is in one of the domains among `subtrees`. `None` if there is no domain.
+fn is_in_any(host: &[u8], subtrees: &Option<Vec<GeneralSubtree<'_>>>) -> Option<bool> {
+    let host = host.strip_suffix(b".").unwrap_or(host).to_ascii_lowercase();
+    let contains = |subtree: &GeneralSubtree<'_>| {
+        let GeneralName::DNSName(domain) = subtree.base else { return None };
+        let front = host.strip_suffix(domain.to_ascii_lowercase().as_bytes());
+        let takes_any_front = domain.is_empty() || domain.starts_with('.');
+        Some(front.is_some_and(|front| takes_any_front || matches!(front, [] | [.., b'.'])))
+    };
+    subtrees.iter().flatten().filter_map(contains).max()
+}
+
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
     use rcgen::{
         BasicConstraints, CertificateParams, CustomExtension, DnType, IsCa, KeyPair, SanType,
         SerialNumber,
     };
 
-    use super::super::normalized::Normalized;
     use super::*;
 
     fn unusual_certificate() -> Vec<u8> {
@@ -156,24 +188,5 @@ mod tests {
         assert!(read.is_authority() && read.names_issuer(&read));
         assert_eq!(read.common_names(), ["Ärger".as_bytes()]);
         assert_eq!(read.uris(), [b"redis:one"]);
-    }
-
-    /// Places in a certificate, and the bytes to write there.
-    fn damage() -> impl Strategy<Value = Vec<(prop::sample::Index, u8)>> {
-        prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..4)
-    }
-
-    proptest! {
-        #[test]
-        fn damaged_certificates_are_harmless(changes in damage()) {
-            let mut der = unusual_certificate();
-            for (place, byte) in changes {
-                *place.get_mut(&mut der) = byte;
-            }
-            if let Some(read) = Certificate::read(&der) {
-                let _ = (read.uris(), read.is_authority(), read.may_act_as(Role::Client));
-                let _ = Normalized::new(&der, &read);
-            }
-        }
     }
 }

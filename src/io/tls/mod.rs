@@ -39,6 +39,8 @@ pub use self::renewal::{Certificates, Validities};
 pub use self::session::TlsSocket;
 pub use self::verify::NameField;
 pub use self::ways::Way;
+#[cfg(any(test, fuzzing))]
+pub use self::{certificate::Certificate, certificate::Role, normalized::Normalized, trust::Trust};
 
 /// The `tls-*` directives.
 #[derive(Clone, Default)]

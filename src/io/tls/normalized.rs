@@ -1,27 +1,24 @@
-//! Lets `webpki` judge the certificates of peers as OpenSSL does. `webpki` gets a copy of the
-//! certificate with three changes:
+//! Lets `webpki` judge two kinds of certificates that OpenSSL accepts. After `webpki` has refused
+//! the certificate of a peer for one of these reasons, it gets a copy:
 //!
 //! - The copy has version 3. `openssl x509 -req` writes version 1, which `webpki` refuses. The test
 //!   certificates of Redis are made in this way.
 //! - The copy is no authority. `openssl req -x509` marks every certificate as an authority, and
 //!   `webpki` refuses an authority at the end of a chain.
-//! - If the subject has no host name, a common name such as `db.example.com` becomes its host name.
-//!   So name constraints apply to the name that logs a client in.
 //!
 //! The issuer has not signed the copy. So its signature is checked against the original.
 
 use pkcs8::der::asn1::AnyRef;
 use pkcs8::der::{Decode, Encode, Result, Tag, TagNumber, Tagged};
 use rustls::pki_types::{
-    AlgorithmIdentifier, CertificateDer, DnsName, InvalidSignature, SignatureVerificationAlgorithm,
+    AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm,
 };
-use x509_parser::oid_registry::{OID_X509_EXT_BASIC_CONSTRAINTS, OID_X509_EXT_SUBJECT_ALT_NAME};
+use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 
 use super::certificate::Certificate;
 
 const VERSION: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber::N0 };
 const EXTENSIONS: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber::N3 };
-const HOST_NAME: Tag = Tag::ContextSpecific { constructed: false, number: TagNumber::N2 };
 /// Versions are counted from 0.
 const VERSION_3: u8 = 2;
 
@@ -67,24 +64,11 @@ impl Normalized {
 
 /// Returns the encoded extensions of the copy.
 fn normalize_extensions(encoded: &[AnyRef<'_>], parsed: &Certificate<'_>) -> Result<Vec<u8>> {
-    let (mut extensions, mut names) = (Vec::new(), Vec::<AnyRef<'_>>::new());
+    let mut extensions = Vec::new();
     for (encoded, extension) in encoded.iter().zip(parsed.extensions()) {
-        if extension.oid == OID_X509_EXT_SUBJECT_ALT_NAME {
-            names.append(&mut Vec::from_der(extension.value)?);
-        } else if extension.oid != OID_X509_EXT_BASIC_CONSTRAINTS {
+        if extension.oid != OID_X509_EXT_BASIC_CONSTRAINTS {
             extensions.push(encoded.to_der()?);
         }
-    }
-    if !names.iter().any(|name| name.tag() == HOST_NAME) {
-        let is_host_name = |name: &&[u8]| name.contains(&b'.') && DnsName::try_from(*name).is_ok();
-        for name in parsed.common_names().into_iter().filter(is_host_name) {
-            names.push(AnyRef::new(HOST_NAME, name)?);
-        }
-    }
-    if !names.is_empty() {
-        let id = encode(Tag::ObjectIdentifier, &[OID_X509_EXT_SUBJECT_ALT_NAME.as_bytes().into()])?;
-        let value = encode(Tag::OctetString, &[names.to_der()?])?;
-        extensions.push(encode(Tag::Sequence, &[id, value])?);
     }
     encode(Tag::Sequence, &extensions)
 }

@@ -2,11 +2,12 @@
 //!
 //! `webpki` builds the chain, and checks signatures, validity, path lengths, extended key usage and
 //! name constraints. It takes only the name, the key and the name constraints from a root, and it
-//! ignores the key usage. OpenSSL checks all of that, so this file adds these checks.
+//! ignores the key usage and the common name. OpenSSL checks all of that, so this file adds these
+//! checks.
 
 use std::cell::Cell;
 
-use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
 use rustls::{CertificateError, DistinguishedName};
 use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
@@ -47,7 +48,8 @@ impl Trust {
             .ok_or_else(|| "A certificate of tls-ca-cert-file or tls-ca-cert-dir is invalid".into())
     }
 
-    fn new(all: &[CertificateDer<'static>]) -> Option<Self> {
+    /// Returns `None` if a certificate cannot be read.
+    pub fn new(all: &[CertificateDer<'static>]) -> Option<Self> {
         let parsed: Vec<_> = all.iter().map(|der| Certificate::read(der)).collect::<Option<_>>()?;
         let mut trust = Trust::default();
         for (der, certificate) in all.iter().zip(&parsed) {
@@ -92,9 +94,6 @@ impl Trust {
         if self.roots.contains(der) {
             return certificate.is_valid_at(now).then_some(()).ok_or(CertificateError::Expired);
         }
-        let copy = Normalized::new(der, &certificate).map_err(|_| CertificateError::BadEncoding)?;
-        let adapted: Vec<_> = ALGORITHMS.all.iter().map(|each| copy.adapt(*each)).collect();
-        let algorithms: Vec<_> = adapted.iter().map(|each| each as _).collect();
         let intermediates = self.intermediates.iter().chain(sent);
         let intermediates: Vec<_> = intermediates.map(|der| CertificateDer::from(&**der)).collect();
         let usage = match role {
@@ -104,21 +103,34 @@ impl Trust {
         // After a refusal, `webpki` looks for another chain. Its errors cannot carry the reason.
         let refused = Cell::new(None);
         let check = |path: &VerifiedPath<'_>| {
-            self.check_authorities(path, role, now).map_err(|reason| {
+            self.check_authorities(&certificate, path, role, now).map_err(|reason| {
                 refused.set(Some(reason));
                 webpki::Error::UnknownIssuer
             })
         };
-        let end = EndEntityCert::try_from(&copy.certificate).map_err(translate)?;
-        let anchors = &self.anchors;
-        end.verify_for_usage(&algorithms, anchors, &intermediates, now, usage, None, Some(&check))
-            .map(drop)
-            .map_err(|error| refused.get().map_or_else(|| translate(error), refusal))
+        let judge = |der: &CertificateDer<'_>,
+                     algorithms: &[&dyn SignatureVerificationAlgorithm]| {
+            let (end, roots) = (EndEntityCert::try_from(der)?, &self.anchors);
+            end.verify_for_usage(algorithms, roots, &intermediates, now, usage, None, Some(&check))
+                .map(drop)
+        };
+        let mut verdict = judge(der, ALGORITHMS.all);
+        if let Err(webpki::Error::UnsupportedCertVersion | webpki::Error::CaUsedAsEndEntity) =
+            verdict
+        {
+            let copy =
+                Normalized::new(der, &certificate).map_err(|_| CertificateError::BadEncoding)?;
+            let adapted: Vec<_> = ALGORITHMS.all.iter().map(|each| copy.adapt(*each)).collect();
+            let algorithms: Vec<_> = adapted.iter().map(|each| each as _).collect();
+            verdict = judge(&copy.certificate, &algorithms);
+        }
+        verdict.map_err(|error| refused.get().map_or_else(|| translate(error), refusal))
     }
 
     /// Checks what `webpki` leaves out in a chain that it has accepted.
     fn check_authorities(
         &self,
+        peer: &Certificate<'_>,
         path: &VerifiedPath<'_>,
         role: Role,
         now: UnixTime,
@@ -126,7 +138,11 @@ impl Trust {
         const UNREADABLE: &str = "the certificate of an authority cannot be read";
         let require = |holds: bool, reason| holds.then_some(()).ok_or(reason);
         let signs = |authority: &Certificate<'_>| {
-            require(authority.may_sign_certificates(), "an authority lacks the usage keyCertSign")
+            require(authority.may_sign_certificates(), "an authority lacks the usage keyCertSign")?;
+            require(
+                authority.allows_common_names_of(peer),
+                "a name constraint forbids the common name",
+            )
         };
         let mut length = 0;
         for intermediate in path.intermediate_certificates() {
@@ -160,5 +176,70 @@ fn translate(error: webpki::Error) -> CertificateError {
         webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature,
         webpki::Error::BadDer => CertificateError::BadEncoding,
         error => refusal(&error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{
+        BasicConstraints, CertificateParams, CustomExtension, DnType, GeneralSubtree, IsCa, Issuer,
+        KeyPair, NameConstraints,
+    };
+
+    use super::*;
+
+    fn named(name: &str) -> CertificateParams {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params
+    }
+
+    fn accepts(name_constraints: Option<NameConstraints>, peer: &CertificateParams) -> bool {
+        let (mut root, key) = (named("root"), KeyPair::generate().unwrap());
+        root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        root.name_constraints = name_constraints;
+        let trust = Trust::new(&[root.self_signed(&key).unwrap().into()]).unwrap();
+        let peer = peer.signed_by(&key, &Issuer::new(root, &key)).unwrap();
+        trust.verify(peer.der(), &[], Role::Client, UnixTime::now()).is_ok()
+    }
+
+    /// A copy has no basic constraints, so it would hide their faults.
+    #[test]
+    fn webpki_judges_the_original_unless_it_needs_the_copy() {
+        let with = |constraints: &[&[u8]]| {
+            let mut peer = named("peer");
+            let extension =
+                |der: &&[u8]| CustomExtension::from_oid_content(&[2, 5, 29, 19], der.to_vec());
+            peer.custom_extensions = constraints.iter().map(extension).collect();
+            accepts(None, &peer)
+        };
+        let (plain, authority) = (b"\x30\0", b"\x30\x03\x01\x01\xff");
+        assert!(with(&[plain]) && with(&[authority]));
+        assert!(!with(&[plain, plain]), "a repeated extension");
+        assert!(!with(&[b"\x05\0"]), "a damaged extension");
+    }
+
+    #[test]
+    fn name_constraints_apply_to_a_common_name() {
+        for (domain, name, is_inside) in [
+            ("team.example", "team.example", true),
+            ("Team.example", "db.team.EXAMPLE", true),
+            ("team.example", "db.team.example.", true),
+            ("team.example", "steam.example", false),
+            (".team.example", "db.team.example", true),
+            (".team.example", "team.example", false),
+            ("", "db.example", true),
+        ] {
+            let domains =
+                || Vec::from(["other", domain].map(|it| GeneralSubtree::DnsName(it.into())));
+            let verdict = |permitted_subtrees, excluded_subtrees| {
+                accepts(
+                    Some(NameConstraints { permitted_subtrees, excluded_subtrees }),
+                    &named(name),
+                )
+            };
+            assert_eq!(verdict(domains(), vec![]), is_inside, "{name}, only {domain}");
+            assert_eq!(verdict(vec![], domains()), !is_inside, "{name}, not {domain}");
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Tests of nodes.conf as text: files of Redis, older formats, damaged files, and random states
 //! that are written and read again.
 
-use proptest::prelude::{ProptestConfig, TestCaseError, any, prop, prop_assert, prop_assert_eq};
+use proptest::prelude::{ProptestConfig, TestCaseError, prop_assert_eq};
 use proptest::proptest;
 
 use super::*;
@@ -305,33 +305,6 @@ proptest! {
         prop_assert_eq!(comparable(&again.to_nodes_conf()), comparable(&text));
         prop_assert_eq!(again.me().id, cluster.me().id);
         prop_assert_eq!(again.slots().assigned(), cluster.slots().assigned());
-    }
-
-    #[test]
-    fn damaged_files_never_panic(
-        which in 0..GOLDEN.len(),
-        damage in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
-        cut in any::<prop::sample::Index>(),
-        cuts in any::<bool>(),
-    ) {
-        let mut text = GOLDEN[which].1.as_bytes().to_vec();
-        for (at, byte) in damage {
-            let at = at.index(text.len());
-            text[at] = byte;
-        }
-        if cuts {
-            text.truncate(cut.index(text.len()));
-        }
-        if let Ok(cluster) = read(&text) {
-            // A file that can be read can also be written and read again.
-            let again = read(cluster.to_nodes_conf());
-            prop_assert!(again.is_ok(), "{:?}", again.err());
-        }
-    }
-
-    #[test]
-    fn noise_never_panics(text in "([0-9a-f]{40}|[ -~]{0,6}|[\\[\\]0-9<>=,:@-]{1,8}|[ \n]){0,60}") {
-        let _ = read(&text);
     }
 }
 

@@ -1,14 +1,13 @@
 //! Commands for keys of every type: some create keys, some read them completely, some edit them.
-//! Unknown commands are skipped, and errors are ignored.
-
-/// The most edits of a restored value.
-pub(super) const EDITS_MAX: u64 = 5;
+//! Errors are ignored.
 
 pub(super) struct Traffic {
     /// Commands that together read the whole value.
     pub reads: &'static [&'static str],
     /// Commands that change the value.
     pub edits: &'static [&'static str],
+    /// A command that lists all elements, and the command that removes one by its name.
+    pub removal: Option<(&'static str, &'static str)>,
 }
 
 /// Returns the commands for a type. `kind` is the reply of TYPE.
@@ -34,6 +33,7 @@ const STRING: Traffic = Traffic {
         "OBJECT ENCODING k",
     ],
     edits: &["APPEND k x", "SETRANGE k 3 yy", "PFADD k a b c", "SETBIT k 9 1", "INCR k"],
+    removal: None,
 };
 
 const LIST: Traffic = Traffic {
@@ -61,6 +61,7 @@ const LIST: Traffic = Traffic {
         "LMOVE k k LEFT RIGHT",
         "SORT k ALPHA STORE k",
     ],
+    removal: Some(("LRANGE k 0 -1", "LREM k -1")),
 };
 
 const SET: Traffic = Traffic {
@@ -84,6 +85,7 @@ const SET: Traffic = Traffic {
         "SMOVE k copy b",
         "SUNIONSTORE k k k",
     ],
+    removal: Some(("SMEMBERS k", "SREM k")),
 };
 
 const HASH: Traffic = Traffic {
@@ -108,6 +110,7 @@ const HASH: Traffic = Traffic {
         "HPERSIST k FIELDS 2 a f",
         "HINCRBYFLOAT k n 1.5",
     ],
+    removal: Some(("HKEYS k", "HDEL k")),
 };
 
 const ZSET: Traffic = Traffic {
@@ -137,12 +140,13 @@ const ZSET: Traffic = Traffic {
         "ZREMRANGEBYSCORE k 0 3",
         "ZUNIONSTORE k 1 k",
     ],
+    removal: Some(("ZRANGE k 0 -1", "ZREM k")),
 };
 
 const STREAM: Traffic = Traffic {
     reads: &[
         "XRANGE k - +",
-        "XREVRANGE k + - COUNT 5",
+        "XREVRANGE k + -",
         "XLEN k",
         "XINFO STREAM k FULL COUNT 0",
         "XINFO STREAM k",
@@ -181,6 +185,7 @@ const STREAM: Traffic = Traffic {
         "XCFGSET k IDMP-MAXSIZE 1",
         "XSETID k 9999999999999-1",
     ],
+    removal: None,
 };
 
 /// Commands that create a value of each type and encoding. Bars separate the commands for one
@@ -232,6 +237,7 @@ pub(super) const OLD_ENCODINGS: &[&[u8]] = &[
     b"\x0e\x02\x11\x11\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xf2\xff\
       \x11\x11\0\0\0\x0d\0\0\0\x02\0\0\x01b\x03\xf3\xff",
     b"\x03\x02\x01a\x011\x01b\x032.5",
+    b"\x09\x07\x01\x01f\x01\0v\xff",
     b"\x03\x02\x01a\xfe\x01b\xff",
     b"\x0c\x17\x17\0\0\0\x13\0\0\0\x04\0\0\x01a\x03\xf2\x02\x01b\x03\xf3\xff",
 ];
