@@ -248,7 +248,8 @@ pub fn packet_seeds() -> Seeds {
     let World { nodes, headers } = &WORLDS[0];
     let seed = |setup, body: &Body<'_>| packet_seed(setup, &encode(&headers[2], body));
     let text = |json| Forger { choices: &[], nodes, nonce: 7 }.message(&[json]);
-    let mut seeds = vec![seed(0, &Forger { choices: &[2; 99], nodes, nonce: 7 }.heartbeat())];
+    // This choice takes each extension, with an address as its text.
+    let mut seeds = vec![seed(0, &Forger { choices: &[50; 99], nodes, nonce: 7 }.heartbeat())];
     for real in files("bus") {
         seeds.extend([packet_seed(0, &real), seed(0, &decode(&real).unwrap().body)]);
     }

@@ -105,8 +105,9 @@ impl Peers {
         // 3. B has no link from A now, so B's seeds make B send MEET to A.
         let is_meet = matches!(body, Body::Heartbeat { kind: Heartbeat::Meet, .. });
         let is_passing = is_meet && self.nodes[sender].inbound.is_some();
-        // Only links that another node opened have no node at first.
-        if peer.is_none() && !is_passing {
+        // A probe has no node either, but this node has opened it.
+        let is_inbound = self.links.get(link).is_some_and(|link| link.inbound);
+        if peer.is_none() && is_inbound && !is_passing {
             self.adopt_inbound(link, sender);
         }
         Some(sender)
