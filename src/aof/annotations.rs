@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use crate::base::bounds::Bounds;
 use crate::log::{FileOnlyChange, FilePiece, Log, Position, ReplicationId, write_select};
 
 const PREFIX: &str = "#REPL:";
@@ -14,7 +15,8 @@ const PREFIX: &str = "#REPL:";
 pub fn parse(annotation: &[u8]) -> Option<Option<Position>> {
     let text = str::from_utf8(annotation.strip_prefix(PREFIX.as_bytes())?).ok()?;
     Some(text.trim_end().split_once(':').and_then(|(id, offset)| {
-        Some(Position { id: ReplicationId::parse(id.as_bytes())?, offset: offset.parse().ok()? })
+        let offset = Bounds::OWN.counter(offset.parse().ok()?)?;
+        Some(Position { id: ReplicationId::parse(id.as_bytes())?, offset })
     }))
 }
 

@@ -32,11 +32,12 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// No limit, for the counters that this node has saved. The clock may have gone back since.
-    pub const OWN: Bounds = Bounds { counter_max: u64::MAX, greatest_epoch: 0 };
+    /// For the counters that this node has saved. The clock may have gone back since, so the limit
+    /// is that of a time that no clock reaches. Only a damaged file exceeds it.
+    pub const OWN: Bounds = Bounds::at(1 << 62);
 
     /// The bounds for what a peer sends at the time `unix_ms`.
-    pub fn at(unix_ms: u64) -> Bounds {
+    pub const fn at(unix_ms: u64) -> Bounds {
         Bounds { counter_max: COUNTER_MAX_IN_1970.saturating_add(unix_ms), greatest_epoch: 0 }
     }
 

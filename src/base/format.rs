@@ -137,7 +137,8 @@ mod tests {
         let (_, bounds) = decode_within::<Sample>(&text(7), Bounds::at(0)).unwrap();
         assert_eq!(bounds.greatest_epoch(), 7);
         assert!(decode_within::<Sample>(&text(u64::MAX), Bounds::at(0)).is_err());
-        assert!(decode::<Sample>(&text(u64::MAX)).is_ok());
+        assert!(decode::<Sample>(&text(1 << 63)).is_ok());
+        assert!(decode::<Sample>(&text(u64::MAX)).is_err());
     }
 
     #[test]

@@ -13,6 +13,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::bounds::Bounds;
 use crate::base::format;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
@@ -452,7 +453,7 @@ fn digits(text: &str) -> Result<u64, Reason> {
 }
 
 fn epoch(text: &str) -> Result<Epoch, Reason> {
-    digits(text).map(Epoch).map_err(|_| "invalid epoch")
+    digits(text).ok().and_then(|it| Bounds::OWN.counter(it)).map(Epoch).ok_or("invalid epoch")
 }
 
 fn time(text: &str) -> Result<u64, Reason> {
