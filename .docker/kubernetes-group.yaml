@@ -89,6 +89,8 @@ spec:
       containers:
         - name: redis
           image: redis-rust
+          # Otherwise an image without a version needs its registry at each start of a pod.
+          imagePullPolicy: IfNotPresent
           args: [--failover-group, mymaster, --sentinel-port, "26379", --http-port, "8080",
                  --cluster-name, redis-group.$(NAMESPACE), --cluster-secret, $(CLUSTER_SECRET),
                  --cluster-seeds, redis-group.$(NAMESPACE).svc.cluster.local,
@@ -115,6 +117,8 @@ spec:
             httpGet: {path: /livez, port: http}
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            # A rolling update and a drain wait for this probe after each pod.
+            periodSeconds: 2
           resources:
             limits: {memory: 512Mi}
           securityContext:

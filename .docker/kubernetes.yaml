@@ -88,6 +88,8 @@ spec:
       containers:
         - name: redis
           image: redis-rust
+          # Otherwise an image without a version needs its registry at each start of a pod.
+          imagePullPolicy: IfNotPresent
           args: [--cluster-enabled, "yes", --cluster-name, redis.$(NAMESPACE),
                  --cluster-secret, $(CLUSTER_SECRET),
                  --cluster-seeds, redis.$(NAMESPACE).svc.cluster.local,
@@ -117,6 +119,8 @@ spec:
             httpGet: {path: /livez, port: http}
           readinessProbe:
             httpGet: {path: /readyz, port: http}
+            # A rolling update and a drain wait for this probe after each pod.
+            periodSeconds: 2
           resources:
             limits: {memory: 512Mi}
           securityContext:
