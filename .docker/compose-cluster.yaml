@@ -16,7 +16,7 @@ x-node: &node
             --cluster-secret, "${CLUSTER_SECRET:?see the top of the file}",
             --cluster-seeds, redis, --cluster-preferred-endpoint-type, hostname,
             --cluster-bootstrap-nodes, "6", --cluster-replicas-per-shard, "1",
-            --cluster-auto-balance, "yes", --appendonly, "yes"]
+            --cluster-auto-balance, "yes", --appendonly, "yes", --http-port, "8080"]
   # The name `redis` has the addresses of all nodes.
   networks: {default: {aliases: [redis]}}
   read_only: true
@@ -24,8 +24,8 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 60s
   healthcheck:
-    # Unlike PING, a command with a key fails while the cluster is down.
-    test: [CMD, redis-cli, -e, -c, exists, health-check]
+    # A rolling update may stop the next node when this check succeeds. It needs no password.
+    test: [CMD, redis-cli, -p, "8080", --readyz]
     interval: 5s
     timeout: 3s
     start_period: 30s

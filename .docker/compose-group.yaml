@@ -24,8 +24,8 @@ x-node: &node
   restart: unless-stopped
   stop_grace_period: 60s
   healthcheck:
-    # The check succeeds while this node reaches the majority of its group.
-    test: [CMD, redis-cli, -e, -p, "26379", sentinel, get-master-addr-by-name, mymaster]
+    # A rolling update may stop the next node when this check succeeds. It needs no password.
+    test: [CMD, redis-cli, -p, "8080", --readyz]
     interval: 5s
     timeout: 3s
     start_period: 30s

@@ -1,6 +1,7 @@
 # The image of .docker/Dockerfile, without Docker: a read-only root directory with nothing but the
 # program and its links, own namespaces, process 1, a user without a name, and no /proc, /dev or
-# /tmp. Only root can make such a container.
+# /tmp. Only root can make such a container. redis-tests/containers/ tests the clusters and groups
+# of .docker/ on real Kubernetes and Compose.
 
 proc docker_file {name} { return [read_file [file dirname $::here]/../.docker/$name] }
 
@@ -236,165 +237,9 @@ test "a container with a full volume goes on reading" ours {
     } finally { stop_container $server }
 }
 
-# The arguments in a file for Kubernetes or Compose, with the variables of one container.
-proc options_in {file name address} {
-    set text [docker_file $file]
-    regexp {\n +(?:args|command): \[([^\]]*)\]} $text all items
-    regsub {\$\{CLUSTER_SECRET:\?[^\}]*\}} $items {$(CLUSTER_SECRET)} items
-    set values [list \$(POD) $name \$(MACHINE) $name \$(NAMESPACE) shop \$(POD_IP) $address \
-        \$(CLUSTER_SECRET) [string repeat 5e 32] \${COMPOSE_PROJECT_NAME} shop]
-    set options [string map $values [words_of $items]]
-    assert_equal -1 [string first \$ $options]
-    if {[regexp "\n  $name:\n.*?VALKEY_EXTRA_FLAGS: (.*?)\}" $text all flags]} {
-        lappend options {*}$flags
-    }
-    return $options
-}
-
-# The options of a pod of the StatefulSet, for a cluster of three pods.
-proc stateful_set_options {pod address} {
-    set options [string map [list 8080 [free_port]] [options_in kubernetes.yaml $pod $address]]
-    return [list {*}$options --cluster-bootstrap-nodes 3 --cluster-replicas-per-shard 0]
-}
-
-# Writes a hosts file with the address and the name of each pod. In Kubernetes, the DNS knows these
-# names.
-proc name_pods {root addresses} {
-    set hosts ""
-    set service redis.shop.svc.cluster.local
-    foreach address $addresses { append hosts "$address redis-[incr number].$service $service\n" }
-    write_file $root/etc/host.conf "multi on\n"
-    write_file $root/etc/hosts $hosts
-    write_file $root/etc/nsswitch.conf "hosts: files\n"
-}
-
-# Runs the client of the image, which knows the names in the hosts file.
-proc cli_in {root args} {
-    exec {*}[image_environment] [auto_execok unshare] --root $root redis-cli {*}$args < /dev/null 2>@1
-}
-
-proc wait_for_node {address port {timeout_ms 20000}} {
-    wait_for "the cluster at $address" {
-        [string match "*cluster_state:ok*" [exec redis-cli -h $address -p $port CLUSTER INFO]]
-    } $timeout_ms
-}
-
 test "the file for nine pods differs from the one for six only in its shards" ours {
     set objects [lmap file {kubernetes.yaml kubernetes-nine.yaml} {
         regsub -all -line {^#.*\n|^.*--(cluster-bootstrap-nodes|min-replicas-to-ack),.*\n} [docker_file $file] ""
     }]
     assert_equal {*}$objects
-    assert_match "*nodes 9 *per-shard 2*to-ack majority *" [options_in kubernetes-nine.yaml redis-0 127.0.1.1]
-}
-
-test "the nodes of a StatefulSet form a cluster, and find each other after a restart" ours {
-    set root [new_root]
-    set port [free_port]
-    set servers {}
-    set volumes [list [new_volume] [new_volume] [new_volume]]
-    try {
-        set addresses {127.0.1.1 127.0.1.2 127.0.1.3}
-        name_pods $root $addresses
-        foreach volume $volumes address $addresses {
-            set options [stateful_set_options redis-[incr pod] $address]
-            lappend servers [start_container $root $volume $address $port $options]
-        }
-        foreach address $addresses { wait_for_node $address $port }
-        # Clients get names that resolve in each namespace.
-        wait_for "the names" {
-            [regexp -all {\nredis-\d\.redis\.shop\.svc\.cluster\.local\n\d} \
-                [exec redis-cli -h 127.0.1.1 -p $port CLUSTER SLOTS]] == 3
-        }
-        assert_equal OK [cli_in $root -c -h 127.0.1.1 -p $port SET key value]
-        # Each node restarts with another address, while the others serve.
-        foreach index {0 1 2} volume $volumes {
-            assert_equal 0 [end_container [lindex $servers $index]]
-            set address 127.0.1.1$index
-            set options [stateful_set_options redis-[expr {$index + 1}] $address]
-            lset servers $index [start_container $root $volume $address $port $options]
-            wait_for_node $address $port
-        }
-        # All nodes restart with other addresses at once.
-        foreach server $servers { signal_node $server TERM }
-        foreach server $servers { assert_equal 0 [exit_status $server] }
-        set addresses {127.0.1.21 127.0.1.22 127.0.1.23}
-        name_pods $root $addresses
-        set servers [lmap volume $volumes address $addresses pod {1 2 3} {
-            start_container $root $volume $address $port [stateful_set_options redis-$pod $address]
-        }]
-        # The limit of 10 seconds is less than the node timeout.
-        foreach address $addresses { wait_for_node $address $port 10000 }
-        wait_for "the key" {
-            ![catch {cli_in $root -c -h 127.0.1.21 -p $port GET key} output] && $output eq "value"
-        } 20000
-    } finally { foreach server $servers { stop_container $server } }
-}
-
-test "the nodes of compose-cluster.yaml are healthy only while their cluster serves" ours {
-    set root [new_root]
-    set port [free_port]
-    regexp {test: \[CMD, redis-cli, ([^\]]*)\]} [docker_file compose-cluster.yaml] all check
-    set check [list cli_in $root -h 127.0.3.1 -p $port {*}[words_of $check]]
-    write_file $root/etc/hosts "127.0.3.1 redis-1 redis\n127.0.3.2 redis-2 redis\n"
-    write_file $root/etc/host.conf "multi on\n"
-    write_file $root/etc/nsswitch.conf "hosts: files\n"
-    set servers {}
-    try {
-        foreach n {1 2} {
-            set options [options_in compose-cluster.yaml redis-$n 127.0.3.$n]
-            lappend options --cluster-bootstrap-nodes 2 --cluster-replicas-per-shard 0
-            lappend servers [start_container $root [new_volume] 127.0.3.$n $port $options]
-            if {$n == 1} {
-                assert_equal 1 [catch $check output]
-                assert_match "*CLUSTERDOWN*" $output
-            }
-        }
-        wait_for "the health check" {![catch $check]} 20000
-    } finally { foreach server $servers { stop_container $server } }
-}
-
-proc is_ready {address port} {
-    set channel [socket $address $port]
-    puts $channel "GET /readyz HTTP/1.0\n"
-    flush $channel
-    try { return [string match "* 200 *" [gets $channel]] } finally { close $channel }
-}
-
-foreach file {compose-group.yaml kubernetes-group.yaml} {
-    test "the nodes of $file become a group, and replace their primary" ours {
-        set root [new_root]
-        lassign [list [free_port] [free_port] [free_port]] port sentinel_port http_port
-        set service redis-group.shop.svc.cluster.local
-        set hosts [lmap n {1 2 3} {
-            string cat "127.0.2.$n redis-$n redis-$n.$service $service"
-        }]
-        write_file $root/etc/hosts [join $hosts \n]\n
-        write_file $root/etc/host.conf "multi on\n"
-        write_file $root/etc/nsswitch.conf "hosts: files\n"
-        set servers {}
-        # The address for the host name that the Sentinel gives out.
-        set named {regsub {^redis-(\d).*|.*} [lindex [exec redis-cli -h $asked -p $sentinel_port \
-            SENTINEL GET-MASTER-ADDR-BY-NAME mymaster] 0] {127.0.2.\1}}
-        try {
-            foreach n {1 2 3} {
-                set options [string map [list 26379 $sentinel_port 8080 $http_port] \
-                    [options_in $file redis-$n 127.0.2.$n]]
-                lappend options --repl-diskless-sync-delay 0
-                dict set servers 127.0.2.$n [start_container $root [new_volume] 127.0.2.$n $port $options]
-            }
-            set asked 127.0.2.1
-            wait_for "a write" {
-                [dict exists $servers [set primary [eval $named]]] &&
-                [exec redis-cli -h $primary -p $port SET key value] eq "OK"
-            } 20000
-            # A write needs one replica, but an election needs both.
-            foreach address [dict keys $servers] {
-                wait_for "$address to be ready" {[is_ready $address $http_port]} 20000
-            }
-            assert_equal 0 [end_container [dict get $servers $primary]]
-            set asked [lindex [dict keys [dict remove $servers $primary]] 0]
-            wait_for "a new primary" {[set new [eval $named]] ni [list 127.0.2. $primary]} 20000
-            assert_equal value [exec redis-cli -h $new -p $port GET key]
-        } finally { foreach server [dict values $servers] { stop_container $server } }
-    }
 }

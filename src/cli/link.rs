@@ -15,15 +15,20 @@ use crate::resp::Outgoing;
 pub(super) struct Link(Outgoing);
 
 impl Link {
-    /// Connects, logs in, and chooses the database and the protocol.
-    pub(super) fn open(options: &Options) -> Result<Link, String> {
+    /// Connects, and sends nothing.
+    pub(super) fn connect(options: &Options) -> Result<Link, String> {
         let tls = options.uses_tls.then(|| Tls::for_client(&options.tls)).transpose();
         let tls = tls.map_err(|why| format!("Could not negotiate a TLS connection: {why}"))?;
-        let mut link = Link(connect(options, tls).map_err(|error| {
+        connect(options, tls).map(Link).map_err(|error| {
             let (server, address, words) = (options.server, options.address(), strerror(&error));
             let words = words.trim_start_matches("failed to lookup address information: ");
             format!("Could not connect to {server} at {address}: {words}")
-        })?);
+        })
+    }
+
+    /// Connects, logs in, and chooses the database and the protocol.
+    pub(super) fn open(options: &Options) -> Result<Link, String> {
+        let mut link = Link::connect(options)?;
         if let Some(password) = &options.password {
             let login = [Some(&b"AUTH"[..]), options.user.as_deref(), Some(password)];
             // The command is sent anyway, because the node may need no password.
@@ -62,6 +67,20 @@ impl Link {
 
     pub(super) fn receive(&mut self) -> io::Result<Value> {
         Value::read(self)
+    }
+
+    /// Sends a request of HTTP. Returns whether the status is 200, and the body.
+    pub(super) fn get(mut self, path: &str) -> io::Result<(bool, String)> {
+        self.0.output().extend(format!("GET {path} HTTP/1.0\r\n\r\n").bytes());
+        let mut status = String::new();
+        self.read_line(&mut status)?;
+        if !status.starts_with("HTTP/") {
+            return Err(io::Error::other("This port is not the http-port"));
+        }
+        // The body ends with the connection.
+        let lines = self.lines().map_while(Result::ok);
+        let body = Vec::from_iter(lines.skip_while(|line| !line.is_empty()).skip(1));
+        Ok((status.split(' ').nth(1) == Some("200"), body.join("\n")))
     }
 }
 

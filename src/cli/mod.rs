@@ -48,6 +48,7 @@ pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
             Session::new(*options).run_lines()
         }
         Ok(Request::Send(options, command)) => Session::new(*options).run_arguments(command),
+        Ok(Request::Probe(options)) => probe(&options),
         Err(message) => Err(message.into()),
     };
     match ended {
@@ -56,6 +57,11 @@ pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
         Err(Failure::NoReader) => {}
     }
     ExitCode::FAILURE
+}
+
+fn probe(options: &Options) -> Result<(), Failure> {
+    let (is_ready, reasons) = Link::connect(options)?.get("/readyz").map_err(link::lost)?;
+    if is_ready { print(format!("{reasons}\n").as_bytes()) } else { Err(reasons.into()) }
 }
 
 fn print(bytes: &[u8]) -> Result<(), Failure> {

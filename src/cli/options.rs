@@ -38,6 +38,8 @@ standard input, one on each line.
     --cert FILE, --key FILE          the client's certificate
     --sni NAME                       the name to ask the server for
     --insecure                       accept any certificate
+  --readyz             ask /readyz on the http-port that -p names, and exit with
+                       code 1 unless the node is ready
 
 This is the client in redis-rust. For --cluster, --scan, --pipe and the other
 modes, use the client of Redis or Valkey.
@@ -52,6 +54,8 @@ pub(super) enum Request {
     Print(String),
     /// The words of a command. Without words, the commands come from standard input.
     Send(Box<Options>, Vec<Vec<u8>>),
+    /// The answer of `/readyz`. Docker cannot probe with HTTP, and the image has no other client.
+    Probe(Box<Options>),
 }
 
 pub(super) struct Options {
@@ -66,6 +70,7 @@ pub(super) struct Options {
     pub(super) user: Option<Vec<u8>>,
     pub(super) password: Option<Vec<u8>>,
     warns_about_password: bool,
+    probes: bool,
     pub(super) db: String,
     pub(super) uses_resp3: bool,
     pub(super) style: Style,
@@ -95,6 +100,12 @@ impl Request {
                 (option, []) => return Err(unrecognized(option)),
             };
         }
+        if options.probes {
+            return match args {
+                [] => Ok(Request::Probe(Box::new(options))),
+                _ => Err("Option --readyz takes no command.".to_owned()),
+            };
+        }
         if options.socket.is_some() && options.follows_redirections {
             return Err("Options -c and -s are mutually exclusive.".to_owned());
         }
@@ -120,6 +131,7 @@ impl Options {
             user: None,
             password: None,
             warns_about_password: true,
+            probes: false,
             db: "0".to_owned(),
             uses_resp3: false,
             style: if io::stdout().is_terminal() { Style::Terminal } else { Style::Raw },
@@ -142,6 +154,7 @@ impl Options {
             "--raw" => self.style = Style::Raw,
             "--no-raw" => self.style = Style::Terminal,
             "--no-auth-warning" => self.warns_about_password = false,
+            "--readyz" => self.probes = true,
             "--tls" => self.uses_tls = true,
             "--insecure" => self.tls.trusts_any_server = true,
             _ => return false,

@@ -30,6 +30,20 @@ fn ping_is_a_health_check() {
 }
 
 #[test]
+fn readyz_is_a_health_check_without_a_password() {
+    let (node, port) = (Node::start(), free_port());
+    let mut client = node.connect();
+    client.run(&format!("CONFIG SET http-port {port}"));
+    assert_eq!(cli(port, &["--readyz"]), (0, "ok: data: loaded\n".into(), String::new()));
+    client.run("CONFIG SET requirepass secret");
+    assert_eq!(cli(port, &["--readyz"]).0, 0);
+    client.run(&format!("REPLICAOF 127.0.0.1 {}", free_port()));
+    assert_eq!(cli(port, &["--readyz"]).0, 1);
+    let wrong_port = "Error: This port is not the http-port\n";
+    assert_eq!(cli(node.address().port(), &["--readyz"]), (1, String::new(), wrong_port.into()));
+}
+
+#[test]
 fn a_command_does_not_run_in_another_database_than_the_chosen_one() {
     let node = Node::start();
     node.connect().run("SET key value");
