@@ -124,6 +124,8 @@ spec:
             # A rolling update and a drain wait for this probe after each pod.
             periodSeconds: 2
           resources:
+            # Without a request, a pod gets almost no processor time on a busy machine.
+            requests: {cpu: 100m}
             limits: {memory: 512Mi}
           securityContext:
             readOnlyRootFilesystem: true
