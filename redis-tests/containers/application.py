@@ -17,9 +17,9 @@ import redis
 OPTIONS = {"socket_timeout": 2, "socket_connect_timeout": 1, "decode_responses": True}
 ERRORS = (redis.RedisError, redis.exceptions.RedisClusterException, OSError)
 # These keys are enough for the autopilot to balance by memory.
-FIRST_KEYS = 3000
+FIRST_KEYS = 1000
 BATCH = 1000
-BREAK_S = 0.04
+BREAK_S = 0.05
 
 
 class Application:
@@ -35,7 +35,7 @@ class Application:
         return f"{self.name}:{number}"
 
     def value(self, number):
-        return self.key(number).ljust(300, ".")
+        return self.key(number).ljust(600, ".")
 
     def connect(self, password):
         """Only a new password makes a new client. So the library must recover by itself."""
@@ -66,7 +66,7 @@ class Application:
                 try:
                     self.client.set(self.key(self.acknowledged), self.value(self.acknowledged))
                 except ERRORS as error:
-                    logging.warning("write %d: %r", self.acknowledged, error)
+                    logging.warning("write %d: %r %s", self.acknowledged, error, error)
                     continue
                 pause_s = time.monotonic() - self.last_write
                 if pause_s > 1:
@@ -84,7 +84,9 @@ class Application:
             pipeline = self.client.pipeline(transaction=False)
             for number in numbers:
                 pipeline.get(self.key(number))
-            yield from (n for n, value in zip(numbers, pipeline.execute()) if value != self.value(n))
+            for number, value in zip(numbers, pipeline.execute()):
+                if value != self.value(number):
+                    yield number
 
     def check(self):
         """Reads all keys. Returns the longest pause and the losses since the last check."""
@@ -126,7 +128,7 @@ def main():
         try:
             reply = {"result": getattr(application, method)(*arguments)}
         except ERRORS as error:
-            reply = {"error": repr(error)}
+            reply = {"error": f"{error!r} {error}"}
         print(json.dumps(reply), flush=True)
 
 

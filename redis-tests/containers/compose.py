@@ -13,7 +13,7 @@ SHAPES = [
     Shape("single", "compose.yaml", "single", size=1, growth=0, lossless=True),
     Shape("cluster", "compose-cluster.yaml", "cluster", size=6, growth=2, lossless=False),
     Shape("group", "compose-group.yaml", "group", size=3, growth=2, lossless=True),
-    Shape("neighbor", "compose-cluster.yaml", "cluster", size=6, growth=2, lossless=False),
+    Shape("neighbor", "compose-group.yaml", "group", size=3, growth=0, lossless=True),
 ]
 
 

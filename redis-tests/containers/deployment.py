@@ -2,7 +2,6 @@
 
 import dataclasses
 import json
-import logging
 import re
 import secrets
 import select
@@ -94,7 +93,6 @@ class Deployment:
                 continue
             status = self.ask(node, "CLUSTER", "AUTOPILOT", "STATUS")
             require(status["state"] == "idle", f"{self.host(node)} of {self.name}: {status}")
-            logging.info("STATUS %s %s", self.name, status) if status["warnings"] else 0
             if self.shape.lossless:
                 self.expect(node, info, shard_promise="holds", shard_members=shard)
             if self.shape.kind == "group":
@@ -116,6 +114,10 @@ class Deployment:
     def run_ids(self):
         return {re.search(r"run_id:(\w+)", info)[1] for info in self.ask_each("INFO", "server")}
 
+    def use_password(self, password):
+        self.password = password
+        retry(self.tell, "connect", password)
+
     def form(self):
         self.create()
         command = [*self.application_prefix(), *images.APPLICATION_COMMAND,
@@ -123,7 +125,7 @@ class Deployment:
         with open(self.folder / f"logs/{self.name}-application.log", "w") as log:
             self.application = subprocess.Popen(command, text=True, stdin=subprocess.PIPE,
                                                 stdout=subprocess.PIPE, stderr=log)
-        retry(self.tell, "connect", None)
+        self.use_password(None)
         retry(self.tell, "begin")
 
     def grow(self):
@@ -146,8 +148,7 @@ class Deployment:
         both = {"requirepass": new, "requirepass-old": old or "none"}
         self.directives |= both | during_first_step
         self.roll()
-        self.password = new
-        retry(self.tell, "connect", new)
+        self.use_password(new)
         self.directives = both | {"masterauth": new}
         self.roll()
         del self.directives["requirepass-old"]
@@ -155,7 +156,20 @@ class Deployment:
         for host in map(self.host, self.nodes()):
             require(not retry(self.tell, "admits", host, old), f"{host} admits the old password")
 
+    def set_password_without_restart(self):
+        new = secrets.token_hex(16)
+        self.ask_each("CONFIG", "SET", "requirepass", new, "requirepass-old", "none")
+        self.use_password(new)
+        self.ask_each("CONFIG", "SET", "masterauth", new)
+        self.ask_each("CONFIG", "SET", "requirepass-old", "")
+        self.directives = {"requirepass": new, "masterauth": new}
+
     def change_password_and_secret(self):
+        # The files have no password. A group is small enough for three more rolling updates.
+        if self.shape.kind == "group":
+            self.change_password()
+        else:
+            self.set_password_without_restart()
         old, self.secret = self.secret, secrets.token_hex(32)
         self.change_password(**{"cluster-secret-old": old})
 

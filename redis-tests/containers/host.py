@@ -9,20 +9,19 @@ from processes import HERE, Failure, require, retry, run
 
 # The kernel changes these values by itself.
 COUNTERS = {"ns_last_pid", "perf_event_max_sample_rate", "tainted"}
+REPORTS = ["iptables-save", "ip -brief address", "ip route", "findmnt /",
+           "findmnt --types proc,sysfs,cgroup,cgroup2"]
 
 
 def settings():
-    """The writable values of the kernel, and the firewall, the links and the mounts, as lines."""
-    lines = set()
+    """The writable values of the kernel, and the reports without their times and counters."""
+    values = {each: re.sub(r"(?m)^#.*|\[\d+:\d+\]", "", run(*each.split())) for each in REPORTS}
     for top, pattern in [("/proc/sys", "**/*"), ("/sys/module/nf_conntrack", "parameters/*"),
                          ("/sys/fs/cgroup", "cgroup.subtree_control")]:
         for path in pathlib.Path(top).glob(pattern):
             if path.stat().st_mode & 0o777 == 0o644 and path.name not in COUNTERS:
-                lines.add(f"{path} = {path.read_text().strip()}")
-    for command in ["iptables-save", "ip -brief address", "ip route", "findmnt --raw"]:
-        without_counters = re.sub(r"(?m)^#.*|\[\d+:\d+\]", "", run(*command.split()))
-        lines.update(filter(None, without_counters.splitlines()))
-    return lines
+                values[path] = path.read_text()
+    return values
 
 
 def remove_control_groups(name):
@@ -52,7 +51,9 @@ def run_isolated(folder, *command):
         process.kill()
         process.wait()
         retry(remove_control_groups, name)
-        changes = sorted(before ^ settings())
+        after = settings()
+        changes = [f"{key}: {value!r} is now {after.get(key)!r}"
+                   for key, value in before.items() if after.get(key) != value]
         require(not changes, "the host has changed:\n" + "\n".join(changes))
         print(f"The host has the same {len(before)} settings as before.")
     require(status == 0, "see above")

@@ -15,7 +15,7 @@ SHAPES = [
     Shape("six", "kubernetes.yaml", "cluster", size=6, growth=2, lossless=False),
     Shape("nine", "kubernetes-nine.yaml", "cluster", size=9, growth=3, lossless=True),
     Shape("group", "kubernetes-group.yaml", "group", size=3, growth=2, lossless=True),
-    Shape("neighbor", "kubernetes.yaml", "cluster", size=6, growth=2, lossless=False),
+    Shape("neighbor", "kubernetes-group.yaml", "group", size=3, growth=0, lossless=True),
 ]
 PREFIX = f"test-{secrets.token_hex(2)}"
 # The namespace of the clients.
@@ -24,6 +24,12 @@ SHOP = f"{PREFIX}-shop"
 
 def get(*what):
     return json.loads(run("kubectl", "get", *what, "--output=json"))["items"]
+
+
+def machines():
+    names = [each["metadata"]["name"] for each in get("nodes") if not each["spec"].get("taints")]
+    require(len(names) >= 3, f"the test needs three machines that take pods, and has {names}")
+    return names
 
 
 def create_namespace(name, label):
@@ -125,16 +131,16 @@ class Kubernetes:
     def __init__(self, folder):
         self.folder = folder
         self.deployments = [StatefulSet(shape, folder) for shape in SHAPES]
-        machines = [each["metadata"]["name"] for each in get("nodes")
-                    if not each["spec"].get("taints")]
-        require(len(machines) >= 3, f"the test needs three machines for pods, and has {machines}")
-        self.machine_of_clients, self.drained = machines[:2]
+        self.machine_of_clients, self.drained, *_ = retry(machines)
 
     def prepare(self):
         create_namespace(SHOP, "redis-client=true")
-        pod = {"spec": {"nodeName": self.machine_of_clients, "terminationGracePeriodSeconds": 1}}
+        # A client that waits for the processor would count that as a pause.
+        container = {"name": "application", "resources": {"requests": {"cpu": "300m"}}}
+        pod = {"spec": {"nodeName": self.machine_of_clients, "containers": [container],
+                        "terminationGracePeriodSeconds": 1}}
         run("kubectl", "run", "--namespace", SHOP, "application", "--image", images.APPLICATION,
-            "--overrides", json.dumps(pod))
+            "--override-type=strategic", "--overrides", json.dumps(pod))
         retry(run, "kubectl", "wait", "--namespace", SHOP, "--for=condition=Ready", "pod", "--all")
 
     def pods(self, selector):
@@ -146,7 +152,7 @@ class Kubernetes:
         for pod in self.pods("status.phase=Pending"):
             if re.search("(?i)volume('s)? node affinity", json.dumps(pod["status"])):
                 name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
-                run("kubectl", "delete", "--namespace", namespace, f"pvc/data-{name}", f"pod/{name}")
+                run("kubectl", "delete", f"-n={namespace}", f"pvc/data-{name}", f"pod/{name}")
 
     def machine_step(self, _):
         return Step("drain a machine", Kubernetes.drain, [self])

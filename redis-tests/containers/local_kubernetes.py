@@ -10,7 +10,7 @@ import pathlib
 import secrets
 
 import images
-from processes import HERE, require, retry, run, side_by_side, start
+from processes import HERE, retry, run, start
 
 CONTROL = "10.0.0.100"
 MACHINES = [1, 2, 3]
@@ -107,9 +107,12 @@ def start_machine(top, number):
         "localStorageCapacityIsolation": False, "evictionHard": {"memory.available": "0%"}}))
     start(top / f"logs/{name}.log",
           HERE / "isolate", name, top, "sh", "-c", MACHINE, folder, address)
+
+
+def load_images(folder, name):
     retry(run, "kubectl", "wait", "--for=condition=Ready", f"node/{name}")
-    for archive in top.glob("images/*.tar"):
-        run("ctr", "--address", folder / "containerd.sock", "--namespace=k8s.io",
+    for archive in folder.glob("images/*.tar"):
+        run("ctr", "--address", folder / name / "containerd.sock", "--namespace=k8s.io",
             "images", "import", archive)
 
 
@@ -146,7 +149,8 @@ def start_cluster(folder):
     pathlib.Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
     start_api(folder)
     start_services(folder)
+    for number in MACHINES:
+        start_machine(folder, number)
     create_volumes(folder)
-    side_by_side(lambda number: start_machine(folder, number), MACHINES)
-    retry(lambda: require("taints" not in run("kubectl", "get", "nodes", "--output=json"),
-                          "a machine takes no pods yet"))
+    for number in MACHINES:
+        load_images(folder, f"machine-{number}")

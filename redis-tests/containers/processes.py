@@ -8,6 +8,8 @@ import subprocess
 import threading
 import time
 
+from namespaces import MORTAL
+
 HERE = pathlib.Path(__file__).resolve().parent
 DOCKER_FILES = HERE.parents[1] / ".docker"
 # The time for one command or one wait. It is long enough for a rolling update on a busy machine.
@@ -29,7 +31,8 @@ def run(*command, text="", check=True):
     line = shlex.join(words)
     logging.info("%s", line)
     try:
-        done = subprocess.run(words, input=text, capture_output=True, text=True, timeout=LIMIT_S)
+        done = subprocess.run(MORTAL + words, input=text, capture_output=True, text=True,
+                              timeout=LIMIT_S)
     except subprocess.TimeoutExpired as late:
         raise Failure(f"not within {LIMIT_S} s: {line}\n{late.stdout}\n{late.stderr}") from None
     require(done.returncode == 0 or not check, f"{line}\n{done.stdout}{done.stderr}")
@@ -37,21 +40,23 @@ def run(*command, text="", check=True):
 
 
 def start(log, *command):
-    """Starts a command that appends its output to the file `log`."""
+    """Starts a command that appends its output to the file `log`. It ends with this thread."""
     with open(log, "a") as output:
-        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+        return subprocess.Popen([*MORTAL, *command], stdin=subprocess.DEVNULL,
+                                stdout=output, stderr=output)
 
 
 def retry(function, *arguments):
     """Calls a function until it raises no `Failure`, and returns its result."""
-    until = time.monotonic() + LIMIT_S
+    until, break_s = time.monotonic() + LIMIT_S, 0.25
     while True:
         try:
             return function(*arguments)
         except Failure as failure:
             logging.info("waiting: %s", failure)
             require(time.monotonic() < until, f"still after {LIMIT_S} s: {failure}")
-        time.sleep(1)
+        time.sleep(break_s)
+        break_s = min(2 * break_s, 3)
 
 
 def side_by_side(function, items):
