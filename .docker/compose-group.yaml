@@ -27,8 +27,8 @@ x-node: &node
     # A rolling update may stop the next node when this check succeeds. It needs no password.
     test: [CMD, redis-cli, -p, "8080", --readyz]
     interval: 5s
-    timeout: 3s
-    start_period: 30s
+    # `up --wait` gives up after this time, so it must be enough to load the data.
+    start_period: 5m
 
 services:
   redis-1:

@@ -18,8 +18,8 @@ services:
       # With -e, the check also fails while the node loads its data.
       test: [CMD, redis-cli, -e, ping]
       interval: 5s
-      timeout: 3s
-      start_period: 30s
+      # `up --wait` gives up after this time, so it must be enough to load the data.
+      start_period: 5m
 
 volumes:
   data:
