@@ -15,6 +15,7 @@ SHAPES = [
     Shape("group", "compose-group.yaml", "group", size=3, growth=2, lossless=True),
     Shape("neighbor", "compose-group.yaml", "group", size=3, growth=0, lossless=True),
 ]
+NAME_SERVER = "10.0.0.100"
 
 
 class Project(Deployment):
@@ -101,6 +102,13 @@ class Compose:
         self.folder = folder
         self.deployments = [Project(shape, folder) for shape in SHAPES]
 
+    def start_name_server(self):
+        """Docker passes the name of a stopped container on. Without an answer, clients wait 5 s."""
+        run("ip", "address", "add", NAME_SERVER, "dev", "lo")
+        corefile = self.folder / "Corefile"
+        corefile.write_text(". {\n template ANY ANY {\n rcode NXDOMAIN\n }\n}\n")
+        start(self.folder / "logs/coredns.log", "coredns", "-conf", corefile)
+
     def prepare(self):
         os.environ.update(DOCKER_HOST="unix:///run/docker.sock", DOCKER_CONFIG="/run/client")
         os.environ.pop("DOCKER_CONTEXT", None)
@@ -109,8 +117,8 @@ class Compose:
         # /var/lib is in memory, but the nodes should sync to a real disk.
         (self.folder / "volumes").mkdir()
         run("mount", "--bind", "--mkdir", self.folder / "volumes", "/var/lib/docker/volumes")
-        # No name server is in reach, and this address says so at once.
-        start(self.folder / "logs/dockerd.log", "dockerd", "--dns=127.0.0.1")
+        self.start_name_server()
+        start(self.folder / "logs/dockerd.log", "dockerd", "--dns", NAME_SERVER)
         retry(run, "docker", "version")
         start(self.folder / "logs/events.txt", "docker", "events")
         for archive in self.folder.glob("images/*.tar"):
