@@ -14,7 +14,7 @@ use crate::cli;
 use crate::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
 use crate::config::{Config, Directory, LoadError, Note, Sources, absolute_path};
 use crate::io::clock;
-use crate::process::{checks, daemon, entrypoint, logging, title};
+use crate::process::{Signals, checks, daemon, entrypoint, logging, title};
 use crate::server::{Server, local_cluster};
 
 const USAGE: &str = "\
@@ -61,6 +61,7 @@ pub fn main() -> ExitCode {
 /// Runs the job that the arguments ask for. The error is the exit code of an early end.
 fn run(argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
     other_programs(argv)?;
+    Signals::block_in_container();
     let args = argv.get(1..).unwrap_or_default();
     own_option(args)?;
     if let Some(place) = args.iter().position(|arg| arg == b"--local-cluster") {

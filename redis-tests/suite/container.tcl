@@ -220,6 +220,25 @@ test "a container with nothing but the program keeps its data" ours {
     }
 }
 
+test "a container ends after a SIGTERM that comes while it starts" ours {
+    set root [new_root]
+    set volume [new_volume]
+    # The node waits for its configuration as long as this pipe is open.
+    exec mkfifo $volume/slow.conf
+    set pipe [open $volume/slow.conf RDWR]
+    set command [list /data/slow.conf --port [free_port] --bind 127.0.0.1]
+    set server [launch [new_dir] [container_arguments $root $volume {} {} $command] /dev/null unshare]
+    try {
+        wait_for "the node to open its configuration" {
+            ![catch {exec ls -l /proc/[first_process $server]/fd} files] &&
+            [string match */data/slow.conf* $files]
+        } 10000
+        signal_node $server TERM
+        close $pipe
+        assert_equal 0 [exit_status $server]
+    } finally { stop_container $server }
+}
+
 test "a container with a full volume goes on reading" ours {
     set root [new_root]
     set port [free_port]

@@ -14,6 +14,7 @@ use std::process::Command;
 
 use nix::sys::stat::{Mode, umask};
 
+use super::Signals;
 use crate::base::text::strerror;
 
 /// The program is the entry point if it is started with this name.
@@ -42,6 +43,7 @@ pub fn run(mut args: Vec<OsString>) -> String {
 }
 
 fn run_server(program: &OsString, mut args: Vec<OsString>) -> io::Error {
+    Signals::block_in_container();
     // This variable of Valkey's image often carries the password.
     let extra = env::var_os("VALKEY_EXTRA_FLAGS").unwrap_or_default();
     let words = extra.as_bytes().split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());

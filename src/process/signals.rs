@@ -8,6 +8,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use nix::sys::signal::{SigSet, Signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
 use signal_hook::flag;
 use signal_hook::low_level::pipe;
@@ -26,6 +27,21 @@ pub struct Signals {
 }
 
 impl Signals {
+    /// Keeps SIGTERM pending until [`Signals::unblock`], also through an exec. The kernel drops a
+    /// signal for process 1 that has no handler yet. So a container that is stopped while it starts
+    /// would serve until SIGKILL, and end without a handover.
+    pub fn block_in_container() {
+        if std::process::id() == 1 {
+            // The call fails only with invalid arguments.
+            let _ = SigSet::from(Signal::SIGTERM).thread_block();
+        }
+    }
+
+    /// Call this when SIGTERM has its handler.
+    pub fn unblock() -> io::Result<()> {
+        Ok(SigSet::from(Signal::SIGTERM).thread_unblock()?)
+    }
+
     /// Installs the signal handlers for the whole process.
     pub(super) fn install(registry: &Registry, token: Token) -> io::Result<Self> {
         let (read, write) = UnixStream::pair()?;
@@ -50,6 +66,7 @@ impl Signals {
         let write: std::os::fd::OwnedFd = write.into();
         pipe::register(SIGINT, write.try_clone()?)?;
         pipe::register(SIGTERM, write)?;
+        Signals::unblock()?;
         Ok(signals)
     }
 

@@ -199,6 +199,7 @@ pub fn defaults() -> Config {
 pub fn run(config: &Config) -> io::Result<()> {
     const PRIMARIES: usize = 3;
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
+    crate::process::Signals::unblock()?;
     let start = |first_port: u16, http_port: u16| {
         Cluster::of(PRIMARIES, 1, |index| {
             let port = if first_port == 0 { None } else { first_port.checked_add(index as u16) };
