@@ -280,7 +280,8 @@ fn add_node(cluster: &mut Cluster, rng: &mut Rng) {
         bus_port: rng.below(65_536) as u16,
     };
     let mut node = Node::new(id, shard, NodeFlags::PRIMARY, address, NOW_MS);
-    node.config_epoch = Epoch(rng.next_u64() >> rng.below(64));
+    // Only a damaged file has a greater epoch (`Bounds::OWN`).
+    node.config_epoch = Epoch(rng.below(3 << 62) >> rng.below(64));
     node.hostname = ["", "a.b"][rng.below(2) as usize].into();
     node.human_name = ["", "näme", "a name"][rng.below(3) as usize].into();
     node.pong_received_ms = rng.below(2) * NOW_MS;
