@@ -152,8 +152,9 @@ test "guide: a backup is complete although the autopilot moves slots" ours {
     set directives {repl-diskless-sync-delay 0 cluster-replicas-per-shard 0}
     with_cluster 3 $directives {
         set seeds [join [lmap node $::nodes { $node address }] ,]
-        foreach node $::nodes {
-            $node CONFIG SET cluster-seeds $seeds cluster-slot-migration-max-bandwidth 200kb
+        # The three moves begin together. With equal speeds, they would also end together.
+        foreach node $::nodes speed {1mb 200kb 60kb} {
+            $node CONFIG SET cluster-seeds $seeds cluster-slot-migration-max-bandwidth $speed
         }
         set key 0
         set fill [lmap n [lrepeat 3000 ""] { string cat "SET key:[incr key] " [string repeat x 1000] }]
