@@ -149,7 +149,7 @@ pub struct Phase {
     per_second: f64,
     memory_peak: f64,
     resident_peak: f64,
-    /// How late a thread with priority woke up on the server's core. No server can answer then.
+    /// Pauses of the machine, measured as the delays of a priority thread on the server's core.
     pauses: Delays,
 }
 

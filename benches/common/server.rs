@@ -103,7 +103,7 @@ impl Spec {
         self.column == 0
     }
 
-    /// Adds directives. Those that the server has already, as from the command line, win.
+    /// Adds directives. A directive that is set already, as by the command line, keeps its value.
     pub fn with(&self, directives: &str) -> Spec {
         let mut spec = self.clone();
         spec.directives.splice(..0, directives.split_whitespace().map(String::from));

@@ -15,10 +15,6 @@ use crate::dispatch::{Registered, Table};
 /// One command per line.
 const REDIS_7_2: &str = include_str!("../../../tests/data/commands-7.2.jsonl");
 
-/// Full names of commands of Redis 7.2 that are not implemented yet, one per line. The list may
-/// only shrink.
-const ABSENT: &str = include_str!("../../../tests/data/commands-absent.txt");
-
 /// The commands and subcommands that Redis 7.2 lacks or describes differently.
 const NEWER: [(&str, &str); 2] = [
     ("Redis 8.8", include_str!("../../../tests/data/commands-redis-8.8.jsonl")),
@@ -187,21 +183,13 @@ fn every_command_matches_its_description_in_a_real_server() {
 }
 
 #[test]
-fn the_list_of_absent_commands_is_exact() {
+fn each_command_of_redis_7_2_exists() {
     let table = Table::new(FAMILIES);
     let have: BTreeSet<&str> = table.all().iter().map(|registered| registered.full_name).collect();
     let expected = descriptions(REDIS_7_2);
     let absent: BTreeSet<&str> =
         expected.keys().map(String::as_str).filter(|name| !have.contains(name)).collect();
-    let listed: BTreeSet<&str> = ABSENT.lines().collect();
-    let lines = |names: BTreeSet<&str>| names.into_iter().collect::<Vec<_>>().join("\n");
-    assert!(
-        absent == listed,
-        "tests/data/commands-absent.txt lists commands that exist:\n{}\n\
-         and does not list these absent commands:\n{}",
-        lines(&listed - &absent),
-        lines(&absent - &listed),
-    );
+    assert!(absent.is_empty(), "{absent:?}");
 }
 
 #[test]
