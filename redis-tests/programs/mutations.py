@@ -51,20 +51,20 @@ def serde_options():
 
 def compile_search(copy, module, tests, mutations):
     """Builds one program with all mutations. The variable MUTATION chooses one of them."""
-    for part in "src/base", module, *tests:
+    for part in "src/base", module, "tests/models":
         shutil.copytree(ROOT / part, copy / part)
     for path in (copy / module).iterdir():
         changes = [(name, place, new) for name, _, *changes in mutations
                    for file, place, new in changes if file == path.name]
         path.write_text(add_switches(path.read_text(), changes))
-    main_file = copy / tests[0] / "main.rs"
+    main_file = copy / tests / "main.rs"
     main_file.write_text(main_file.read_text() + SWITCH)
     options = "--edition 2024 --test -O -C codegen-units=1 -A warnings".split() + serde_options()
     subprocess.run(["rustc", *options, "-o", copy / "search", main_file], check=True)
 
 
 def main(module, tests, mutations):
-    """`module` is the folder under test. `tests` are the folders of the search, its own first."""
+    """`module` is the folder under test. `tests` is the folder of the search."""
     names, missed = sys.argv[1:], []
     with tempfile.TemporaryDirectory() as folder:
         compile_search(Path(folder), module, tests, mutations)

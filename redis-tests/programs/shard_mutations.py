@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Shows that the search in tests/shard_model notices when a rule of the shard protocol is missing.
+"""Shows that the search in tests/models/shard notices when a rule of the shard protocol is missing.
 
     shard_mutations.py [NAME...]
 
@@ -87,4 +87,4 @@ MUTATIONS = [
 ]
 
 if __name__ == "__main__":
-    main("src/shard", ["tests/shard_model"], MUTATIONS)
+    main("src/shard", "tests/models/shard", MUTATIONS)

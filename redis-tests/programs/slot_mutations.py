@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Shows that the search in tests/slot_model notices when a rule of src/slot_map is missing.
+"""Shows that the search in tests/models/slot notices when a rule of src/slot_map is missing.
 
     slot_mutations.py [NAME...]
 
@@ -171,4 +171,4 @@ MUTATIONS = [
 ]
 
 if __name__ == "__main__":
-    main("src/slot_map", ["tests/slot_model", "tests/shard_model"], MUTATIONS)
+    main("src/slot_map", "tests/models/slot", MUTATIONS)

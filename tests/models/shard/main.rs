@@ -23,11 +23,11 @@
 //! with the vote of the only voter. Without `syncs`, replicas do not learn the commit point.
 
 #[allow(dead_code, unused_imports, reason = "a real node needs more than the model")]
-#[path = "../../src/shard/mod.rs"]
+#[path = "../../../src/shard/mod.rs"]
 mod shard;
 
 #[allow(dead_code, reason = "the model reads no messages")]
-#[path = "../../src/base"]
+#[path = "../../../src/base"]
 mod base {
     pub mod bounds;
 }
@@ -41,6 +41,7 @@ mod log;
 mod node;
 mod opening;
 mod search;
+#[path = "../shared.rs"]
 mod shared;
 mod world;
 

@@ -8,7 +8,7 @@
 //! # What the search assumes
 //!
 //! - A shard is its primary, and the logs that a successor may have. With members, that is the
-//!   committed log or a later one, and a replaced primary has no lease (see `tests/shard_model`).
+//!   committed log or a later one, and a replaced primary has no lease (see `tests/models/shard`).
 //!   Without members, it is any log that the shard ever had, and a replaced primary may run on.
 //! - There are no voters. A winner knows any one version that was ever announced. This covers each
 //!   set of voters, whatever they have forgotten.
@@ -22,17 +22,17 @@
 //! - Two states with the same fingerprint of 64 bits are the same.
 
 #[allow(dead_code, unused_imports, reason = "a real node needs more than the model")]
-#[path = "../../src/slot_map/mod.rs"]
+#[path = "../../../src/slot_map/mod.rs"]
 mod slot_map;
 
 /// The formats of the slot map check their counters with this module.
 #[allow(dead_code, reason = "the model reads no texts")]
-#[path = "../../src/base"]
+#[path = "../../../src/base"]
 mod base {
     pub mod bounds;
 }
 
-#[path = "../shard_model/shared.rs"]
+#[path = "../shared.rs"]
 mod shared;
 
 mod bounds;
