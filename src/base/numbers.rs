@@ -87,6 +87,12 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     if let Some(value) = parse_whole(text) {
         return Some(value);
     }
+    // Rust reads decimal numbers as C does. Only the ends of the range need a closer look.
+    if let Ok(Ok(value)) = std::str::from_utf8(text).map(str::parse::<f64>)
+        && value.is_normal()
+    {
+        return Some(value);
+    }
     let literal = FloatLiteral::read(text)?;
     let (value, is_in_range) = literal.convert()?;
     is_in_range.then_some(value)

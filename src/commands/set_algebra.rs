@@ -9,7 +9,7 @@ use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Key, Keyspace};
-use crate::resp::Error;
+use crate::resp::{Error, Reply};
 use crate::value::set::{Limits, algebra};
 use crate::value::{Set, Value, ValueRef};
 
@@ -36,15 +36,14 @@ fn sets_at<'k>(keyspace: &'k Keyspace, db: usize, keys: &[Key<'_>]) -> Vec<Optio
         .collect()
 }
 
-/// Runs the operation on all keys of the command, and replies with the result.
-fn reply_result(ctx: &mut Context<'_>, operation: Operation) -> Result<(), Error> {
+/// Lets `write` reply for the sets at all keys of the command.
+fn reply_with(
+    ctx: &mut Context<'_>,
+    write: impl FnOnce(&mut Reply, &[Option<&Set>], Limits),
+) -> Result<(), Error> {
     let (limits, count) = (limits(ctx.core), ctx.args.len() - 1);
     let keys = read_keys(ctx, 1, count)?;
-    let sets = sets_at(&ctx.core.keyspace, ctx.client.db, &keys);
-    let result = operation(&sets, limits);
-    let reply = &mut ctx.client.reply;
-    reply.set(result.len());
-    result.iter().for_each(|member| reply_member(reply, member));
+    write(&mut ctx.client.reply, &sets_at(&ctx.core.keyspace, ctx.client.db, &keys), limits);
     Ok(())
 }
 
@@ -64,17 +63,25 @@ fn store_result(
 
 /// SUNION key [key …]
 pub(super) fn sunion(ctx: &mut Context<'_>) -> Result<(), Error> {
-    reply_result(ctx, algebra::union)
+    reply_with(ctx, |reply, sets, limits| {
+        let members = algebra::union(sets, limits);
+        reply.set(members.len());
+        members.into_iter().for_each(|member| reply_member(reply, member));
+    })
 }
 
 /// SUNIONSTORE destination key [key …]
 pub(super) fn sunionstore(ctx: &mut Context<'_>) -> Result<(), Error> {
-    store_result(ctx, "sunionstore", algebra::union)
+    store_result(ctx, "sunionstore", algebra::stored_union)
 }
 
 /// SDIFF key [key …]
 pub(super) fn sdiff(ctx: &mut Context<'_>) -> Result<(), Error> {
-    reply_result(ctx, algebra::difference)
+    reply_with(ctx, |reply, sets, limits| {
+        let result = algebra::difference(sets, limits);
+        reply.set(result.len());
+        result.iter().for_each(|member| reply_member(reply, member));
+    })
 }
 
 /// SDIFFSTORE destination key [key …]
@@ -84,18 +91,15 @@ pub(super) fn sdiffstore(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// SINTER key [key …]
 pub(super) fn sinter(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let count = ctx.args.len() - 1;
-    let keys = read_keys(ctx, 1, count)?;
-    let sets = sets_at(&ctx.core.keyspace, ctx.client.db, &keys);
-    let reply = &mut ctx.client.reply;
-    let begun = reply.set_deferred();
-    let mut found = 0;
-    for member in algebra::intersection(all_or_none(&sets)) {
-        reply_member(reply, member);
-        found += 1;
-    }
-    reply.end(begun, found);
-    Ok(())
+    reply_with(ctx, |reply, sets, _| {
+        let begun = reply.set_deferred();
+        let mut found = 0;
+        for member in algebra::intersection(all_or_none(sets)) {
+            reply_member(reply, member);
+            found += 1;
+        }
+        reply.end(begun, found);
+    })
 }
 
 /// SINTERSTORE destination key [key …]

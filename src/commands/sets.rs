@@ -259,7 +259,7 @@ fn reply_all(reply: &mut Reply, set: &Set, limits: Limits) {
         set.iter().for_each(|member| reply_member(reply, member));
     } else {
         let all = algebra::union(&[Some(set)], limits);
-        all.iter().for_each(|member| reply_member(reply, member));
+        all.into_iter().for_each(|member| reply_member(reply, member));
     }
 }
 

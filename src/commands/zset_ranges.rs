@@ -4,8 +4,10 @@
 use std::ops::Range;
 
 use super::computed::{self, Computed};
+use super::sets::reply_member;
 use super::zsets::{
-    parse_members, parse_scores, propagate_ranks, ranks_between, read_zset, reply_members,
+    begin_members, parse_members, parse_scores, propagate_ranks, ranks_between, read_zset,
+    reply_scored,
 };
 use crate::core::value_limits::of_zsets as limits;
 use crate::dispatch::Context;
@@ -151,11 +153,14 @@ fn reply_range(ctx: &mut Context<'_>, form: Form) -> Result<(), Error> {
         reply.array(0);
         return Ok(());
     };
-    let members = zset.range(wanted.ranks(zset));
-    if wanted.reverse {
-        reply_members(reply, members.rev(), wanted.with_scores);
-    } else {
-        reply_members(reply, members, wanted.with_scores);
+    let ranks = wanted.ranks(zset);
+    begin_members(reply, ranks.len(), wanted.with_scores);
+    let scored = |(member, score)| reply_scored(reply, member, score, true);
+    match (wanted.with_scores, wanted.reverse) {
+        (true, false) => zset.range(ranks).for_each(scored),
+        (true, true) => zset.range(ranks).rev().for_each(scored),
+        (false, false) => zset.members(ranks).for_each(|member| reply_member(reply, member)),
+        (false, true) => zset.members(ranks).rev().for_each(|member| reply_member(reply, member)),
     }
     Ok(())
 }

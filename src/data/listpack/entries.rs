@@ -11,7 +11,7 @@ use super::{HEADER_BYTES, LEN_UNKNOWN};
 pub struct Cursor(pub(super) usize);
 
 impl Cursor {
-    #[inline]
+    #[inline(always)]
     pub fn next(self, entries: &Entries) -> Option<Cursor> {
         entries.existing(self.0 + entries.entry_len(self))
     }
@@ -21,8 +21,13 @@ impl Cursor {
     }
 
     /// Returns the cursor of the element that is `steps` places further.
+    #[inline(always)]
     pub fn skip(self, entries: &Entries, steps: usize) -> Option<Cursor> {
-        (0..steps).try_fold(self, |cursor, _| cursor.next(entries))
+        let mut at = self;
+        for _ in 0..steps {
+            at = at.next(entries)?;
+        }
+        Some(at)
     }
 }
 
@@ -115,25 +120,30 @@ impl Entries {
 
     /// Like [`Entries::find_from`], for callers that search many listpacks for the same element.
     pub fn find_needle(&self, cursor: Cursor, needle: Needle<'_>, skip: usize) -> Option<Cursor> {
-        let entries = self.as_bytes();
-        let (mut at, mut skipped) = (cursor.0, skip);
-        while entries[at] != END {
-            let rest = &entries[at..];
+        self.position(cursor, needle, skip).map(|(_, cursor)| cursor)
+    }
+
+    /// Like [`Entries::find_needle`], and also returns the number of comparisons that have failed.
+    #[inline(always)]
+    pub fn position(
+        &self,
+        from: Cursor,
+        needle: Needle<'_>,
+        skip: usize,
+    ) -> Option<(usize, Cursor)> {
+        let (mut at, mut failed) = (from, 0);
+        loop {
+            let rest = &self.0[at.0..];
             let (is, len) = needle.compare_short(rest).unwrap_or_else(|| {
                 let (element, len) = entry::read(rest);
                 (needle.is(element), len)
             });
-            if skipped == skip {
-                if is {
-                    return Some(Cursor(at));
-                }
-                skipped = 0;
-            } else {
-                skipped += 1;
+            if is {
+                return Some((failed, at));
             }
-            at += len;
+            at = self.existing(at.0 + len)?.skip(self, skip)?;
+            failed += 1;
         }
-        None
     }
 
     /// Iterates over all elements, from both ends.
@@ -166,7 +176,7 @@ impl Entries {
         (at > HEADER_BYTES).then(|| Cursor(at - entry::len_of_last(&self.0[..at])))
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn entry_len(&self, cursor: Cursor) -> usize {
         entry::read(&self.0[cursor.0..]).1
     }

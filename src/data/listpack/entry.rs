@@ -4,6 +4,8 @@
 //! Used only by listpacks. Bytes from outside must be validated by [`checked_len`] before other
 //! functions read them.
 
+use std::hash::{Hash, Hasher};
+
 use crate::base::numbers;
 use crate::resp::{Arg, Blob};
 
@@ -59,13 +61,24 @@ impl Kind {
 
 /// An element of a listpack or of another collection. If a string looks like an integer, a listpack
 /// stores the string as an integer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Element<'a> {
     /// An integer: the element is its canonical decimal form.
     Int(i64),
     Bytes(&'a [u8]),
     /// A long string that replies can share. Listpacks never contain it.
     Blob(&'a Blob),
+}
+
+/// A derived hash would spend two more rounds on the variant and the length.
+impl Hash for Element<'_> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        match *self {
+            Element::Int(n) => state.write_i64(n),
+            Element::Bytes(bytes) => state.write(bytes),
+            Element::Blob(blob) => state.write(blob),
+        }
+    }
 }
 
 impl<'a> From<Arg<'a>> for Element<'a> {
@@ -111,6 +124,15 @@ impl<'a> Element<'a> {
             Element::Int(n) => Some(n),
             Element::Bytes(bytes) => numbers::parse_i64(bytes),
             Element::Blob(_) => None,
+        }
+    }
+
+    /// Returns a form that is equal for equal bytes. An integer may also be stored as a string.
+    #[inline]
+    pub fn canonical(self) -> Self {
+        match self {
+            Element::Blob(blob) => Element::Bytes(blob),
+            element => element.as_int().map_or(element, Element::Int),
         }
     }
 
@@ -332,14 +354,16 @@ pub(super) fn read(bytes: &[u8]) -> (Element<'_>, usize) {
 }
 
 /// Returns an integer that needs more than one byte, and the length of its head.
+#[inline(always)]
 fn read_wide_int(bytes: &[u8]) -> (i64, usize) {
-    let (bits, width, head) = match Kind::of(bytes[0]) {
-        Some(Kind::Int13) => (i64::from(bytes[0]) << 8 | i64::from(bytes[1]), 13, 2),
-        Some(Kind::Int(size)) => {
-            let bits = bytes[1..=size].iter().rfold(0, |bits, &byte| bits << 8 | i64::from(byte));
-            (bits, 8 * size, 1 + size)
+    match *bytes {
+        [high @ INT_13..STRING_12, low, ..] => {
+            ((i16::from_be_bytes([high, low]) << 3 >> 3).into(), 2)
         }
+        [INT_16, a, b, ..] => (i16::from_le_bytes([a, b]).into(), 3),
+        [INT_24, a, b, c, ..] => ((i32::from_le_bytes([0, a, b, c]) >> 8).into(), 4),
+        [INT_32, a, b, c, d, ..] => (i32::from_le_bytes([a, b, c, d]).into(), 5),
+        [INT_64, a, b, c, d, e, f, g, h, ..] => (i64::from_le_bytes([a, b, c, d, e, f, g, h]), 9),
         _ => unreachable!("the bytes of a listpack are valid"),
-    };
-    (bits << (64 - width) >> (64 - width), head)
+    }
 }

@@ -24,12 +24,7 @@ impl Listpack {
     /// not a multiple of `stride`.
     pub fn is_unique(&self, stride: usize) -> bool {
         let len = self.len();
-        // An integer may also be stored as a string. So all integers are converted before they are
-        // compared.
-        let mut elements = self
-            .iter()
-            .step_by(stride)
-            .map(|element| element.as_int().map_or(element, Element::Int));
+        let mut elements = self.iter().step_by(stride).map(Element::canonical);
         if !len.is_multiple_of(stride) {
             return false;
         }

@@ -2,30 +2,102 @@
 //! same address are treated as the same set. The encoding of the result depends on the order in
 //! which members are added, so this order is the same as in Redis.
 
-use super::{Limits, Set};
-use crate::data::listpack::Element;
+use std::collections::HashSet;
 
-pub fn union(sets: &[Option<&Set>], limits: Limits) -> Set {
-    let mut result = Set::new();
+use super::{Limits, Member, Set};
+use crate::data::intset::Intset;
+use crate::data::listpack::{Element, Listpack};
+
+/// Returns each member once.
+pub fn union<'a>(sets: &[Option<&'a Set>], limits: Limits) -> Vec<Element<'a>> {
+    let lens = || sets.iter().flatten().map(|set| set.len());
+    let expected = lens().sum::<usize>().min(2 * lens().max().unwrap_or(0));
+    let (mut seen, mut members) = (HashSet::with_capacity(expected), Vec::with_capacity(expected));
     for set in sets.iter().flatten() {
-        add_all(&mut result, set, limits);
+        members.extend(set.iter().filter(|member| seen.insert(member.canonical())));
     }
-    result
+    sort_leading_integers(&mut members, limits);
+    members
 }
 
-fn add_all(result: &mut Set, set: &Set, limits: Limits) {
-    for member in set.iter() {
-        result.add_element(member, limits);
+pub fn stored_union(sets: &[Option<&Set>], limits: Limits) -> Set {
+    grown_from_intset(union(sets, limits), limits)
+}
+
+/// Redis adds members to an intset until the first other member comes, so these members are sorted.
+/// Returns false if they are too many for an intset.
+fn sort_leading_integers(members: &mut [Element<'_>], limits: Limits) -> bool {
+    let mut len = 0;
+    while let Some(n) = members.get(len).and_then(Element::as_int) {
+        if len == limits.intset_entries_max() {
+            return false;
+        }
+        members[len] = Element::Int(n);
+        len += 1;
     }
+    members[..len].sort_by_key(Element::as_int);
+    true
+}
+
+/// Creates the set that results from adding distinct members to an empty intset.
+fn grown_from_intset(mut members: Vec<Element<'_>>, limits: Limits) -> Set {
+    if sort_leading_integers(&mut members, limits) {
+        smallest_set(&members, limits)
+    } else {
+        table_of(&members)
+    }
+}
+
+/// Creates a set of distinct members in one step. Single insertions would each search a listpack.
+fn smallest_set(members: &[Element<'_>], limits: Limits) -> Set {
+    let packed = intset_of(members, limits).or_else(|| listpack_of(members, limits));
+    packed.unwrap_or_else(|| table_of(members))
+}
+
+fn intset_of(members: &[Element<'_>], limits: Limits) -> Option<Set> {
+    if members.len() > limits.intset_entries_max() {
+        return None;
+    }
+    let mut integers: Vec<i64> = members.iter().map(Element::as_int).collect::<Option<_>>()?;
+    // In ascending order, an insertion never has to move other integers.
+    integers.sort_unstable();
+    let mut intset = Intset::new();
+    integers.into_iter().for_each(|n| _ = intset.insert(n));
+    Some(Set::of_intset(intset))
+}
+
+fn listpack_of(members: &[Element<'_>], limits: Limits) -> Option<Set> {
+    if members.len() > limits.listpack_entries {
+        return None;
+    }
+    let (mut listpack, mut digits) = (Listpack::new(), itoa::Buffer::new());
+    for member in members {
+        let member = member.bytes(&mut digits);
+        if member.len() > limits.listpack_value || !listpack.would_fit(member.len()) {
+            return None;
+        }
+        listpack.push_back(member);
+    }
+    Set::from_listpack(listpack, limits).ok()
+}
+
+fn table_of(members: &[Element<'_>]) -> Set {
+    let mut digits = itoa::Buffer::new();
+    let copies = members.iter().map(|member| Member::new(member.bytes(&mut digits))).collect();
+    // Only a source from `Set::from_repeating` has a member twice.
+    Set::from_members(copies).unwrap_or_else(|_| {
+        let mut seen = HashSet::new();
+        let once = members.iter().filter(|member| seen.insert(member.canonical()));
+        table_of(&once.copied().collect::<Vec<_>>())
+    })
 }
 
 /// Returns the members of the first set that are in no other set.
 pub fn difference(sets: &[Option<&Set>], limits: Limits) -> Set {
-    let mut result = Set::new();
-    let Some((Some(first), others)) = sets.split_first() else { return result };
+    let Some((Some(first), others)) = sets.split_first() else { return Set::new() };
     let mut others: Vec<&Set> = others.iter().copied().flatten().collect();
     if others.iter().any(|other| std::ptr::eq(*other, *first)) {
-        return result;
+        return Set::new();
     }
     // Chooses one of two algorithms, as in Redis. The first looks up each member of the first set
     // in all others. The second removes the members of all others from a copy of the first set.
@@ -36,12 +108,9 @@ pub fn difference(sets: &[Option<&Set>], limits: Limits) -> Set {
         others.sort_by_key(|set| std::cmp::Reverse(set.len()));
         let is_only_in_first =
             |member: &Element<'_>| !others.iter().any(|set| set.contains_element(*member));
-        for member in first.iter().filter(is_only_in_first) {
-            result.add_element(member, limits);
-        }
-        return result;
+        return grown_from_intset(first.iter().filter(is_only_in_first).collect(), limits);
     }
-    add_all(&mut result, first, limits);
+    let mut result = grown_from_intset(first.iter().collect(), limits);
     for other in others {
         if result.is_empty() {
             break;
@@ -73,12 +142,10 @@ pub fn stored_intersection(sets: Vec<&Set>, limits: Limits) -> Set {
         .iter()
         .min_by_key(|set| set.len())
         .is_some_and(|set| set.encoding() == super::Encoding::Intset);
-    let mut result = if smallest_is_intset { Set::new() } else { Set::empty_listpack() };
-    for member in intersection(sets) {
-        result.add_element(member, limits);
+    let members: Vec<_> = intersection(sets).collect();
+    if smallest_is_intset {
+        grown_from_intset(members, limits)
+    } else {
+        smallest_set(&members, limits)
     }
-    if !result.is_empty() {
-        result.try_make_intset(limits);
-    }
-    result
 }

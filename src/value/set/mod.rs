@@ -410,23 +410,6 @@ impl Set {
         }
     }
 
-    /// Converts the set to an intset, if all members are integers and the limits allow it.
-    fn try_make_intset(&mut self, limits: Limits) {
-        if matches!(self.repr(), Repr::Intset(_)) || self.len() > limits.intset_entries_max() {
-            return;
-        }
-        let mut integers: Vec<i64> = Vec::with_capacity(self.len());
-        for member in self.iter() {
-            let Some(n) = member.as_int() else { return };
-            integers.push(n);
-        }
-        // In ascending order, an insertion never has to move other integers.
-        integers.sort_unstable();
-        let mut intset = Intset::new();
-        integers.into_iter().for_each(|n| _ = intset.insert(n));
-        *self = Set::of_intset(intset);
-    }
-
     /// Converts the set to a table, unless it is already a table. Returns the table.
     fn make_table(&mut self) -> &mut Members {
         if !matches!(self.repr(), Repr::Table(_)) {

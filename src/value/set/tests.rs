@@ -81,7 +81,7 @@ fn the_order_of_members_equals_that_of_redis() {
     assert_eq!(ordered(&set_of(&["3", "-1", "2"], SMALL)), ["-1", "2", "3"]);
     assert_eq!(ordered(&set_of(&["3", "1", "b", "2"], SMALL)), ["1", "3", "b", "2"]);
     let (a, b) = (set_of(&["b", "3", "1"], SMALL), set_of(&["1", "2"], SMALL));
-    let union = algebra::union(&[Some(&b), None, Some(&a)], SMALL);
+    let union = algebra::stored_union(&[Some(&b), None, Some(&a)], SMALL);
     assert_eq!(ordered(&union), ["1", "2", "b", "3"]);
     let both: Vec<_> = algebra::intersection(vec![&a, &b]).collect();
     assert_eq!(both, [Element::Int(1)]);
@@ -100,6 +100,15 @@ fn stored_intersections_use_the_smallest_encoding() {
     let table = converted(&many, 2);
     let stored = algebra::stored_intersection(vec![&table, &table], SMALL);
     assert_eq!(stored.encoding(), Encoding::Hashtable);
+}
+
+#[test]
+fn results_have_a_repeated_member_once() {
+    let mut listpack = Listpack::new();
+    [b"a", b"b", b"a"].iter().for_each(|member| listpack.push_back(*member));
+    let set = Set::from_repeating(listpack, SMALL);
+    assert_eq!(algebra::difference(&[Some(&set)], SMALL).len(), 2);
+    assert_eq!(algebra::stored_intersection(vec![&set], SMALL).len(), 2);
 }
 
 #[test]
@@ -262,7 +271,13 @@ proptest! {
         let models: Vec<_> =
             refs.iter().map(|set| set.map_or_else(BTreeSet::new, contents)).collect();
         let union: BTreeSet<_> = models.iter().flatten().cloned().collect();
-        prop_assert_eq!(contents(&algebra::union(&refs, SMALL)), union);
+        let (stored, mut added) = (algebra::stored_union(&refs, SMALL), Set::new());
+        prop_assert_eq!(algebra::union(&refs, SMALL).len(), union.len());
+        prop_assert_eq!(contents(&stored), union);
+        for member in refs.iter().flatten().flat_map(|set| set.iter()) {
+            added.add(&member.to_vec(), SMALL);
+        }
+        prop_assert_eq!(stored.packed_bytes(), added.packed_bytes());
         let is_only_in_first =
             |member: &&Vec<u8>| !models[1..].iter().any(|set| set.contains(*member));
         let difference: BTreeSet<_> = models[0].iter().filter(is_only_in_first).cloned().collect();

@@ -1,6 +1,8 @@
 //! Unions, intersections and differences of sorted sets and sets. A missing key is treated as an
 //! empty set. Each member of a set has the score 1.
 
+use std::collections::HashSet;
+
 use super::{Limits, Zset};
 use crate::data::listpack::Element;
 use crate::value::Set;
@@ -146,12 +148,16 @@ pub fn difference(sources: &[Source<'_>], limits: Limits) -> Zset {
     let mut result = Builder::default();
     let mut digits = itoa::Buffer::new();
     if let Some((first, others)) = sources.split_first() {
-        // Large sources are checked first, because they are more likely to contain a member.
-        let mut others = others.to_vec();
-        others.sort_by_key(|source| std::cmp::Reverse(source.len()));
-        for (member, score) in first.iter() {
+        // One lookup serves for all small sources. So no source costs more than twice its size.
+        let (small, mut large): (Vec<_>, Vec<Source<'_>>) =
+            others.iter().partition(|source| source.len() < first.len() / 2);
+        let in_small: HashSet<_> =
+            small.into_iter().flat_map(Source::iter).map(|(it, _)| it.canonical()).collect();
+        // The largest sources are the most likely to contain a member.
+        large.sort_by_key(|source| std::cmp::Reverse(source.len()));
+        for (member, score) in first.iter().filter(|(it, _)| !in_small.contains(&it.canonical())) {
             let member = member.bytes(&mut digits);
-            if others.iter().all(|source| source.score(member).is_none()) {
+            if large.iter().all(|source| source.score(member).is_none()) {
                 result.add(member, |_| score);
             }
         }

@@ -203,7 +203,7 @@ impl Zset {
     #[inline]
     pub fn ranks_by_score(&self, range: &ScoreRange) -> Range<usize> {
         match &self.0 {
-            Repr::Packed(packed) => packed.ranks(|_, score| range.place(score)),
+            Repr::Packed(packed) => packed.ranks_by_score(range),
             Repr::Scores(scores) => {
                 let start = scores.rank_by_score(range.min.score, range.min.open);
                 let end = scores.rank_by_score(range.max.score, !range.max.open);
@@ -216,10 +216,7 @@ impl Zset {
     /// Otherwise the result is undefined.
     pub fn ranks_by_member(&self, range: &LexRange<'_>) -> Range<usize> {
         match &self.0 {
-            Repr::Packed(packed) => {
-                let mut digits = itoa::Buffer::new();
-                packed.ranks(|member, _| range.place(member.bytes(&mut digits)))
-            }
+            Repr::Packed(packed) => packed.ranks_by_member(range),
             Repr::Scores(scores) => {
                 let start = scores.rank_by_member(|member| range.place(member).is_lt());
                 let end = scores.rank_by_member(|member| range.place(member).is_le());
@@ -235,6 +232,16 @@ impl Zset {
             Repr::Packed(packed) => Walk::Packed(packed.range(ranks)),
             Repr::Scores(scores) => Walk::Scores(scores.iter(ranks)),
         })
+    }
+
+    /// Like [`Zset::range`], without the scores, which a listpack would have to parse.
+    #[inline]
+    pub fn members(&self, ranks: Range<usize>) -> impl DoubleEndedIterator<Item = Element<'_>> {
+        let mut range = self.range(ranks);
+        if let Walk::Packed(pairs) = &mut range.0 {
+            pairs.parses_scores = false;
+        }
+        range.map(|(member, _)| member)
     }
 
     /// Iterates over all members in order with their scores.

@@ -4,10 +4,15 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::Limits;
+use arrayvec::ArrayVec;
+
+use super::{LexRange, Limits, ScoreRange};
 use crate::base::alloc::Mover;
 use crate::base::numbers;
-use crate::data::listpack::{Cursor, Element, Listpack};
+use crate::data::listpack::{Cursor, Element, Listpack, Needle};
+
+/// A search by score tests one of this many members, until it has passed its goal.
+const BLOCK_MEMBERS: usize = 16;
 
 /// The listpack is not a valid sorted set: a member has no score or occurs twice, a score is not a
 /// number, or the order is wrong.
@@ -29,6 +34,13 @@ fn score_of(element: Element<'_>) -> Option<f64> {
     }
 }
 
+/// Whether the first member with its score comes before the second one.
+fn precedes((a, a_score): (Element<'_>, f64), (b, b_score): (Element<'_>, f64)) -> bool {
+    a_score < b_score
+        || a_score == b_score
+            && a.bytes(&mut itoa::Buffer::new()) < b.bytes(&mut itoa::Buffer::new())
+}
+
 /// Appends a score in its stored form.
 pub fn write_score(out: &mut Vec<u8>, score: f64) {
     // Redis stores zero as an integer, so the sign of -0 is lost.
@@ -44,12 +56,11 @@ impl Packed {
         if !pairs.is_unique(2) {
             return Err(Invalid);
         }
-        let mut last: Option<(Vec<u8>, f64)> = None;
+        let mut last: Option<(Element<'_>, f64)> = None;
         let mut elements = pairs.iter();
         while let (Some(member), Some(score)) = (elements.next(), elements.next()) {
             let score = score_of(score).ok_or(Invalid)?;
-            let member = member.to_vec();
-            if last.is_some_and(|(before, least)| (least, &before) > (score, &member)) {
+            if last.is_some_and(|last| precedes((member, score), last)) {
                 return Err(Invalid);
             }
             last = Some((member, score));
@@ -87,32 +98,56 @@ impl Packed {
     }
 
     pub(super) fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
-        let mut digits = itoa::Buffer::new();
-        let mut pairs = self.range(0..self.len()).enumerate();
-        let found = pairs.find(|(_, (other, _))| other.bytes(&mut digits) == member);
-        found.map(|(rank, (_, score))| (rank, score))
+        let (rank, at) = self.0.position(self.0.first()?, Needle::new(member), 1)?;
+        Some((rank, self.score_at(at)))
     }
 
-    /// Returns the ranks of the members in a range. `place` returns whether a member is below, in
-    /// or above the range.
-    pub(super) fn ranks(
+    /// Finds the first member at or after `from` for which `is_before` is false. Returns its
+    /// distance from `from`, and its cursor unless it is the end. To parse a score costs as much as
+    /// to skip several members, so only a few members of each block are tested.
+    fn partition_point(
         &self,
-        mut place: impl FnMut(Element<'_>, f64) -> Ordering,
-    ) -> Range<usize> {
-        let mut pairs = self.range(0..self.len()).enumerate();
-        let mut start = None;
-        let mut end = self.len();
-        for (rank, (member, score)) in &mut pairs {
-            let order = place(member, score);
-            if order.is_ge() && start.is_none() {
-                start = Some(rank);
+        mut from: Option<Cursor>,
+        is_before: impl Fn(Cursor) -> bool,
+    ) -> (usize, Option<Cursor>) {
+        let mut passed = 0;
+        loop {
+            let mut block = ArrayVec::<Cursor, BLOCK_MEMBERS>::new();
+            while let Some(at) = from
+                && block.try_push(at).is_ok()
+            {
+                from = at.skip(&self.0, 2);
             }
-            if order.is_gt() && start.is_some() {
-                end = rank;
-                break;
+            let Some((&last, others)) = block.split_last() else { return (passed, None) };
+            if !is_before(last) {
+                let index = others.partition_point(|&at| is_before(at));
+                return (passed + index, Some(block[index]));
+            }
+            passed += block.len();
+        }
+    }
+
+    pub(super) fn ranks_by_score(&self, range: &ScoreRange) -> Range<usize> {
+        let place = |at| range.place(self.score_at(at));
+        let (start, first) = self.partition_point(self.0.first(), |at| place(at).is_lt());
+        if range.place(f64::INFINITY).is_eq() {
+            return start..self.len();
+        }
+        start..start + self.partition_point(first, |at| place(at).is_le()).0
+    }
+
+    /// Tests each member, because members with different scores are not ordered by their names.
+    pub(super) fn ranks_by_member(&self, range: &LexRange<'_>) -> Range<usize> {
+        let mut digits = itoa::Buffer::new();
+        let mut start = None;
+        for (rank, member) in self.0.iter().step_by(2).enumerate() {
+            match range.place(member.bytes(&mut digits)) {
+                Ordering::Less => {}
+                Ordering::Equal => _ = start.get_or_insert(rank),
+                Ordering::Greater => return start.unwrap_or(rank)..rank,
             }
         }
-        start.unwrap_or(end)..end
+        start.unwrap_or(self.len())..self.len()
     }
 
     pub(super) fn range(&self, ranks: Range<usize>) -> Pairs<'_> {
@@ -122,6 +157,7 @@ impl Packed {
             front: if ranks.is_empty() { None } else { at(ranks.start) },
             back: None,
             left: ranks,
+            parses_scores: true,
         }
     }
 
@@ -140,19 +176,12 @@ impl Packed {
 
     /// Inserts a new member at its place in the order.
     pub(super) fn insert(&mut self, member: &[u8], score: f64) {
-        let mut digits = itoa::Buffer::new();
-        let mut place = self.0.first();
-        while let Some(at) = place {
-            let other = self.score_at(at);
-            let mut after = || self.0.at(at).bytes(&mut digits) > member;
-            if other > score || other == score && after() {
-                let at = self.0.insert_before(at, member);
-                self.0.insert_after(at, &score_text(score));
-                return;
-            }
-            place = at.skip(&self.0, 2);
-        }
-        self.push(member, score);
+        let (_, next) = self.partition_point(self.0.first(), |at| {
+            precedes((self.0.at(at), self.score_at(at)), (Element::Bytes(member), score))
+        });
+        let Some(next) = next else { return self.push(member, score) };
+        let at = self.0.insert_before(next, member);
+        self.0.insert_after(at, &score_text(score));
     }
 
     pub(super) fn remove(&mut self, member: Cursor) {
@@ -180,12 +209,15 @@ pub struct Pairs<'a> {
     front: Option<Cursor>,
     /// The cursor of the next member from the back. `None` before the first call of `next_back`.
     back: Option<Cursor>,
+    /// If false, each score is 0.
+    pub(super) parses_scores: bool,
 }
 
 impl<'a> Pairs<'a> {
     #[inline(always)]
     fn read(&self, member: Cursor) -> (Element<'a>, f64) {
-        (self.packed.0.at(member), self.packed.score_at(member))
+        let score = if self.parses_scores { self.packed.score_at(member) } else { 0.0 };
+        (self.packed.0.at(member), score)
     }
 }
 
