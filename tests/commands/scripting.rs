@@ -354,6 +354,16 @@ fn an_endless_script_in_a_transaction_can_be_killed() {
 }
 
 #[test]
+fn a_script_reads_a_stream_without_waiting() {
+    let node = Node::start();
+    let mut client = node.connect();
+    let text = "return redis.call('xread', 'block', 0, 'streams', KEYS[1], 0)";
+    assert_eq!(eval(&mut client, text, &["s"], &[]).to_string(), "(nil)");
+    client.run("XADD s 1-1 f v");
+    assert_eq!(eval(&mut client, text, &["s"], &[]), client.run("XREAD STREAMS s 0"));
+}
+
+#[test]
 fn a_blocked_client_is_served_after_the_script() {
     let node = Node::start();
     let (mut admin, mut waiter) = (node.connect(), node.connect());

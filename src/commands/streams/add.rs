@@ -117,7 +117,6 @@ impl Outcome {
     fn of(stream: &mut Stream, trim: Trim, references: Option<References>) -> Outcome {
         let Trimmed { removed, last_gap, acknowledged } =
             stream.trim(trim, references.unwrap_or_default());
-        let acknowledged = acknowledged.by_group(stream);
         Outcome { removed, last_gap, acknowledged, counters: *stream.counters() }
     }
 

@@ -58,42 +58,55 @@ enum Outcome {
 /// The changes of one command.
 #[derive(Default)]
 struct Changes {
-    /// The entries that XACKDEL has acknowledged in its own group.
-    own: Vec<Id>,
-    others: Acknowledged,
+    acknowledged: Acknowledged,
     deleted: Vec<Id>,
 }
 
 impl Changes {
-    fn delete(&mut self, stream: &mut Stream, id: Id, references: References) -> Outcome {
+    /// Returns an outcome for each ID.
+    fn delete(&mut self, stream: &mut Stream, ids: &[Id], references: References) -> Vec<Outcome> {
+        let mut referenced = Vec::new();
         match references {
-            References::Respect if stream.is_referenced(id) => return Outcome::Referenced,
-            References::Delete => stream.acknowledge_everywhere(id, &mut self.others),
-            References::Keep | References::Respect => {}
+            References::Respect => referenced = stream.referenced(ids.to_vec()),
+            References::Delete => self.acknowledged = stream.acknowledge_everywhere(ids.to_vec()),
+            References::Keep => {}
         }
-        if stream.remove(&[id]) == 0 {
-            return Outcome::NotFound;
-        }
-        self.deleted.push(id);
-        Outcome::Deleted
+        let delete = |&id: &Id| {
+            if referenced.binary_search(&id).is_ok() {
+                Outcome::Referenced
+            } else if stream.remove(&[id]) == 0 {
+                Outcome::NotFound
+            } else {
+                self.deleted.push(id);
+                Outcome::Deleted
+            }
+        };
+        ids.iter().map(delete).collect()
     }
 
+    /// Like `delete`, but only for the entries that are pending in the group `name`.
     fn acknowledge_and_delete(
         &mut self,
         stream: &mut Stream,
-        group: &[u8],
-        id: Id,
+        name: &[u8],
+        ids: &[Id],
         references: References,
-    ) -> Outcome {
-        if !stream.group_mut(group).is_some_and(|(group, _, _)| group.remove_pending(id)) {
-            return Outcome::NotFound;
+    ) -> Vec<Outcome> {
+        let (group, _, _) = stream.group_mut(name).expect("the caller has found the group");
+        let (places, own): (Vec<usize>, Vec<Id>) =
+            ids.iter().copied().enumerate().filter(|&(_, id)| group.remove_pending(id)).unzip();
+        let mut outcomes = vec![Outcome::NotFound; ids.len()];
+        for (place, outcome) in places.into_iter().zip(self.delete(stream, &own, references)) {
+            outcomes[place] = match outcome {
+                Outcome::Referenced => Outcome::Referenced,
+                // As in Redis, a pending entry that was deleted earlier counts as deleted.
+                Outcome::Deleted | Outcome::NotFound => Outcome::Deleted,
+            };
         }
-        self.own.push(id);
-        match self.delete(stream, id, references) {
-            Outcome::Referenced => Outcome::Referenced,
-            // As in Redis, a pending entry that was deleted earlier counts as deleted.
-            Outcome::Deleted | Outcome::NotFound => Outcome::Deleted,
+        if !own.is_empty() {
+            self.acknowledged.push((name.into(), own));
         }
+        outcomes
     }
 }
 
@@ -128,22 +141,13 @@ fn delete(ctx: &mut Context<'_>, group: Option<&[u8]>) -> Result<(), Error> {
     };
     let (stream, ids) = (stream_mut(record)?, ids::parse_all(ids.into_iter())?);
     let mut changes = Changes::default();
-    reply.array(ids.len());
-    for id in ids {
-        let outcome = match group {
-            Some(group) => changes.acknowledge_and_delete(stream, group, id, references),
-            None => changes.delete(stream, id, references),
-        };
-        reply.int(outcome as i64);
-    }
-    let Changes { own, others, deleted } = changes;
-    let mut acknowledged = others.by_group(stream);
-    if let Some(group) = group
-        && !own.is_empty()
-    {
-        acknowledged.push((group.into(), own));
-    }
-    report(ctx, &key, &acknowledged, &deleted);
+    let outcomes = match group {
+        Some(group) => changes.acknowledge_and_delete(stream, group, &ids, references),
+        None => changes.delete(stream, &ids, references),
+    };
+    reply.array(outcomes.len());
+    outcomes.into_iter().for_each(|outcome| reply.int(outcome as i64));
+    report(ctx, &key, &changes.acknowledged, &changes.deleted);
     Ok(())
 }
 

@@ -82,12 +82,6 @@ impl<'a> Request<'a> {
         let streams = loop {
             let (word, mut values) = options.next().ok_or(Error::Syntax)??;
             match word {
-                Word::Block if ctx.is_in_script() => {
-                    let name = String::from_utf8_lossy(ctx.args.at(0));
-                    return Err(Error::err(format_args!(
-                        "{name} command is not allowed with BLOCK option from scripts"
-                    )));
-                }
                 Word::Block => block = Some(ctx.parse_timeout_ms(values.required()?)?),
                 Word::Claim if of_group => min_idle = Some(parse_min_idle(values.required()?)?),
                 Word::Claim => return Err(only_group("CLAIM")),

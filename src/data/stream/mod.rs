@@ -38,7 +38,7 @@ pub enum Keep {
 
 impl Keep {
     /// Whether a trim ends at the entry `id`, if the stream has `length` entries left.
-    fn ends_at(self, id: Id, length: u64) -> bool {
+    pub fn ends_at(self, id: Id, length: u64) -> bool {
         match self {
             Keep::Newest(count) => length <= count,
             Keep::From(first) => id >= first,
@@ -67,6 +67,8 @@ pub struct Log {
     sealed: IdMap<Arc<Listpack>>,
     /// The heap memory of the sealed nodes in bytes.
     sealed_bytes: usize,
+    /// The nodes that the keys of `sealed` add to an empty radix tree.
+    sealed_radix_nodes: usize,
     last: Option<(Id, Shareable<Listpack>)>,
 }
 
@@ -92,10 +94,10 @@ impl Log {
         self.last.as_ref().map(|(master, listpack)| Node { master: *master, listpack })
     }
 
-    /// Returns the number of nodes of Redis's radix tree for the same stream. Takes time
-    /// proportional to the number of nodes in this log.
+    /// Returns the number of nodes of Redis's radix tree for the same stream.
     pub fn radix_nodes(&self) -> usize {
-        shape::radix_nodes(&self.nodes().map(|node| node.master.as_u128()).collect::<Vec<_>>())
+        let last = self.last().map_or(0, |last| shape::nodes_for(last.master, &self.sealed));
+        1 + self.sealed_radix_nodes + last
     }
 
     /// Returns the nodes that may contain entries from `start` on.
@@ -143,7 +145,7 @@ impl Log {
     /// that it changes.
     pub fn share(&mut self) -> Log {
         let last = self.last.as_mut().map(|(master, listpack)| (*master, listpack.share()));
-        Log { sealed: self.sealed.share(), sealed_bytes: self.sealed_bytes, last }
+        Log { sealed: self.sealed.share(), last, ..*self }
     }
 
     /// Moves some nodes out of sparse pages. The first call passes the cursor 0. Returns the next
@@ -193,6 +195,7 @@ impl Log {
     fn seal(&mut self) {
         if let Some((master, listpack)) = self.last.take() {
             self.sealed_bytes += listpack.heap_bytes();
+            self.sealed_radix_nodes += shape::nodes_for(master, &self.sealed);
             self.sealed.insert(master, listpack.into_arc());
         }
     }
@@ -217,6 +220,7 @@ impl Log {
         let removed = remove(Arc::make_mut(listpack), master);
         if (Node { master, listpack }).counts().live == 0 {
             self.sealed.remove(master);
+            self.sealed_radix_nodes -= shape::nodes_for(master, &self.sealed);
         } else {
             self.sealed_bytes += listpack.heap_bytes();
         }
@@ -225,9 +229,16 @@ impl Log {
 
     /// Replaces the last node with the newest sealed node.
     fn unseal(&mut self) {
-        self.last = self.sealed.pop_last().map(|(master, node)| (master, Shareable::Shared(node)));
-        let bytes = self.last.as_ref().map_or(0, |(_, listpack)| listpack.heap_bytes());
-        self.sealed_bytes -= bytes;
+        self.last = self.sealed.pop_last().map(|(master, node)| {
+            self.count_removed(master, &node);
+            (master, Shareable::Shared(node))
+        });
+    }
+
+    /// Updates the figures after a node has left `sealed`.
+    fn count_removed(&mut self, master: Id, listpack: &Listpack) {
+        self.sealed_bytes -= listpack.heap_bytes();
+        self.sealed_radix_nodes -= shape::nodes_for(master, &self.sealed);
     }
 
     /// Trims a stream with `length` entries. Returns the number of removed entries.
@@ -267,7 +278,7 @@ impl Log {
 
     fn remove_first_node(&mut self) {
         match self.sealed.pop_first() {
-            Some((_, listpack)) => self.sealed_bytes -= listpack.heap_bytes(),
+            Some((master, listpack)) => self.count_removed(master, &listpack),
             None => self.last = None,
         }
     }

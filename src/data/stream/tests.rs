@@ -120,6 +120,7 @@ fn check(log: &Log, model: &Model) {
     }
     assert_eq!(entries as usize, all.len());
     assert!(again.sealed == log.sealed);
+    assert_eq!(again.radix_nodes(), log.radix_nodes());
 }
 
 fn check_range(log: &Log, model: &Model, start: Id, end: Id) {
@@ -268,15 +269,46 @@ fn nodes_must_ascend() {
 
 #[test]
 fn the_nodes_of_the_radix_tree_of_redis_are_counted() {
-    let keys = |ids: &[(u64, u64)]| {
-        ids.iter().map(|&(ms, seq)| Id { ms, seq }.as_u128()).collect::<Vec<_>>()
-    };
     // Replies of Redis 7.2.6 for streams with these ids, one entry per node.
-    assert_eq!(shape::radix_nodes(&[]), 1);
-    assert_eq!(shape::radix_nodes(&keys(&[(1, 1)])), 2);
-    assert_eq!(shape::radix_nodes(&keys(&[(1, 1), (2, 1)])), 6);
-    assert_eq!(shape::radix_nodes(&keys(&[(1, 1), (1, 2), (1, 3)])), 5);
-    assert_eq!(shape::radix_nodes(&keys(&[(1, 1), (1, 2), (256, 0), (257, 5)])), 11);
+    assert_eq!(radix_nodes(&[]), 1);
+    assert_eq!(radix_nodes(&[(1, 1)]), 2);
+    assert_eq!(radix_nodes(&[(1, 1), (2, 1)]), 6);
+    assert_eq!(radix_nodes(&[(1, 1), (1, 2), (1, 3)]), 5);
+    assert_eq!(radix_nodes(&[(1, 1), (1, 2), (256, 0), (257, 5)]), 11);
+}
+
+fn radix_nodes(ids: &[(u64, u64)]) -> usize {
+    let (mut keys, mut nodes) = (IdMap::default(), 1);
+    for &(ms, seq) in ids {
+        nodes += shape::nodes_for(Id { ms, seq }, &keys);
+        keys.insert(Id { ms, seq }, ());
+    }
+    nodes
+}
+
+/// Counts the nodes of a radix tree by a walk. The keys ascend, and share `depth` bytes.
+fn nodes_below(keys: &[[u8; Id::BYTES]], depth: usize) -> usize {
+    let shared = keys[0].iter().zip(&keys[keys.len() - 1]).take_while(|(a, b)| a == b).count();
+    let own = 1 + usize::from(shared > depth);
+    if shared == Id::BYTES {
+        return own;
+    }
+    let children = keys.chunk_by(|a, b| a[shared] == b[shared]);
+    own + children.map(|child| nodes_below(child, shared + 1)).sum::<usize>()
+}
+
+proptest! {
+    #[test]
+    fn radix_nodes_are_counted_in_any_order(
+        ids in prop::collection::hash_set(
+            any::<(u64, u64)>().prop_map(|(ms, seq)| (ms & 0x0101_0001 << 32, seq & 0x0100_0103)),
+            1..20,
+        ),
+    ) {
+        let mut keys: Vec<_> = ids.iter().map(|&(ms, seq)| Id { ms, seq }.to_bytes()).collect();
+        keys.sort_unstable();
+        prop_assert_eq!(radix_nodes(&Vec::from_iter(ids)), nodes_below(&keys, 0));
+    }
 }
 
 #[test]

@@ -1,6 +1,10 @@
 //! The removal of entries with regard to the consumer groups. A group *refers* to an entry if the
 //! entry is pending in the group, or if the group has not read the entry yet.
 
+use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BTreeMap, BinaryHeap};
+
 use super::{Group, Id, Stream, Trim};
 
 /// What the removal of an entry does about the groups that refer to the entry.
@@ -15,25 +19,59 @@ pub enum References {
     Respect,
 }
 
-/// The entries that a command has acknowledged, for each group in the order of the groups.
-#[derive(Debug, Default)]
-pub struct Acknowledged(Vec<Vec<Id>>);
+/// The entries that a command has acknowledged, with the names of their groups.
+pub type Acknowledged = Vec<(Box<[u8]>, Vec<Id>)>;
 
-impl Acknowledged {
-    fn add_all<'g>(&mut self, groups: impl ExactSizeIterator<Item = &'g mut Group>, id: Id) {
-        self.0.resize_with(groups.len(), Vec::new);
-        for (group, ids) in groups.zip(&mut self.0) {
-            if group.remove_pending(id) {
-                ids.push(id);
+/// Merges the pending entries of all groups, for ids that ascend. So an id costs nothing for the
+/// groups in which it is not pending.
+struct Sweep<'g> {
+    /// The groups with pending entries, each with its name and its acknowledged entries.
+    groups: Vec<(&'g [u8], &'g mut Group, Vec<Id>)>,
+    /// Indexes of `groups`, each with a lower bound of the group's next pending entry.
+    next: BinaryHeap<Reverse<(Id, usize)>>,
+    /// The last id that all groups have read.
+    read_by_all: Id,
+}
+
+impl<'g> Sweep<'g> {
+    fn new(all: &'g mut BTreeMap<Box<[u8]>, Group>) -> Self {
+        let (mut groups, mut next, mut read_by_all) = (Vec::new(), Vec::new(), Id::MAX);
+        for (name, group) in all {
+            read_by_all = read_by_all.min(group.last_id);
+            if group.pending_len() > 0 {
+                next.push(Reverse((Id::MIN, groups.len())));
+                groups.push((&**name, group, Vec::new()));
             }
+        }
+        Sweep { groups, next: next.into(), read_by_all }
+    }
+
+    /// Returns the index of a group in which an entry is pending.
+    fn find_pending(&mut self, id: Id) -> Option<usize> {
+        while let Some(mut top) = self.next.peek_mut()
+            && let Reverse((bound, index)) = *top
+            && bound <= id
+        {
+            match self.groups[index].1.pending_from(id).next() {
+                Some((found, _)) if found == id => return Some(index),
+                Some((later, _)) => *top = Reverse((later, index)),
+                None => _ = PeekMut::pop(top),
+            }
+        }
+        None
+    }
+
+    fn acknowledge(&mut self, id: Id) {
+        while let Some(index) = self.find_pending(id) {
+            let (_, group, acknowledged) = &mut self.groups[index];
+            group.remove_pending(id);
+            acknowledged.push(id);
         }
     }
 
-    /// Returns the entries with the names of their groups. `stream` must still have the same
-    /// groups.
-    pub fn by_group(self, stream: &Stream) -> Vec<(Box<[u8]>, Vec<Id>)> {
-        let lists = stream.groups.keys().zip(self.0).filter(|(_, ids)| !ids.is_empty());
-        lists.map(|(name, ids)| (name.clone(), ids)).collect()
+    fn into_acknowledged(self) -> Acknowledged {
+        let changed = self.groups.into_iter().filter(|(_, _, ids)| !ids.is_empty());
+        changed.map(|(name, _, ids)| (name.into(), ids)).collect()
     }
 }
 
@@ -47,14 +85,20 @@ pub struct Trimmed {
 }
 
 impl Stream {
-    /// Whether a group refers to an entry. The entry need not exist.
-    pub fn is_referenced(&self, id: Id) -> bool {
-        self.groups.values().any(|group| group.last_id < id || group.pending(id).is_some())
+    /// Returns the ids to which a group refers, in ascending order. The entries need not exist.
+    pub fn referenced(&mut self, mut ids: Vec<Id>) -> Vec<Id> {
+        let mut sweep = Sweep::new(&mut self.groups);
+        ids.sort_unstable();
+        ids.retain(|&id| sweep.read_by_all < id || sweep.find_pending(id).is_some());
+        ids
     }
 
-    /// Acknowledges an entry in all groups, and notes that in `acknowledged`.
-    pub fn acknowledge_everywhere(&mut self, id: Id, acknowledged: &mut Acknowledged) {
-        acknowledged.add_all(self.groups.values_mut(), id);
+    /// Acknowledges entries in all groups.
+    pub fn acknowledge_everywhere(&mut self, mut ids: Vec<Id>) -> Acknowledged {
+        let mut sweep = Sweep::new(&mut self.groups);
+        ids.sort_unstable();
+        ids.into_iter().for_each(|id| sweep.acknowledge(id));
+        sweep.into_acknowledged()
     }
 
     /// Trims the stream from the beginning. Only [`References::Keep`] removes whole nodes, so the
@@ -64,18 +108,24 @@ impl Stream {
         let mut trimmed = Trimmed::default();
         trimmed.removed = match references {
             References::Keep => log.trim(trim, counters.length),
-            References::Delete => log.trim_each(trim, counters.length, |id| {
-                trimmed.acknowledged.add_all(groups.values_mut(), id);
-                Some(true)
-            }),
+            // Most calls of XADD remove nothing, and must not look at each group.
+            _ if trim.keep.ends_at(log.first_id().unwrap_or(Id::MAX), counters.length) => 0,
+            References::Delete => {
+                let mut sweep = Sweep::new(groups);
+                let removed = log.trim_each(trim, counters.length, |id| {
+                    sweep.acknowledge(id);
+                    Some(true)
+                });
+                trimmed.acknowledged = sweep.into_acknowledged();
+                removed
+            }
             References::Respect => {
-                let read_by_all = groups.values().map(|group| group.last_id).min();
-                let mut has_kept = false;
+                let (mut sweep, mut has_kept) = (Sweep::new(groups), false);
                 log.trim_each(trim, counters.length, |id| {
-                    if read_by_all.is_some_and(|last| last < id) {
+                    if sweep.read_by_all < id {
                         return None;
                     }
-                    let goes = groups.values().all(|group| group.pending(id).is_none());
+                    let goes = sweep.find_pending(id).is_none();
                     if goes && has_kept {
                         trimmed.last_gap = Some(id);
                     }
