@@ -12,9 +12,7 @@ pub(super) struct Pattern {
 
 impl Pattern {
     pub(super) fn new(text: &[u8]) -> Self {
-        let prefix = text
-            .strip_suffix(b"*")
-            .filter(|before| !before.iter().any(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\')));
+        let prefix = text.strip_suffix(b"*").filter(|before| *before == glob::literal_prefix(text));
         Pattern { text: text.into(), prefix: prefix.map(<[u8]>::len) }
     }
 

@@ -18,6 +18,15 @@ pub fn matches_nocase(pattern: &[u8], text: &[u8]) -> bool {
     search(pattern, text, Case::Ignored)
 }
 
+/// Returns the bytes before the first special character. Each match begins with them.
+pub fn literal_prefix(pattern: &[u8]) -> &[u8] {
+    &pattern[..pattern.iter().take_while(|&&byte| !is_special(byte)).count()]
+}
+
+fn is_special(byte: u8) -> bool {
+    matches!(byte, b'*' | b'?' | b'[' | b'\\')
+}
+
 #[derive(Clone, Copy, PartialEq)]
 enum Case {
     Sensitive,
@@ -37,6 +46,7 @@ impl Case {
     }
 }
 
+#[inline(always)] // so that `case` is a constant
 fn search(mut pattern: &[u8], mut text: &[u8], case: Case) -> bool {
     if text.is_empty() {
         return pattern.is_empty();
@@ -67,6 +77,9 @@ fn search(mut pattern: &[u8], mut text: &[u8], case: Case) -> bool {
             (None, Some((behind_star, tried))) => {
                 pattern = behind_star;
                 text = &tried[1..];
+                if case == Case::Sensitive && !is_special(pattern[0]) {
+                    text = &text[text.iter().take_while(|&&byte| byte != pattern[0]).count()..];
+                }
                 retry = Some((pattern, text));
             }
         }
@@ -81,6 +94,7 @@ fn after_stars(pattern: &[u8]) -> &[u8] {
 }
 
 /// Returns the rest of the pattern if its first element matches `byte`, otherwise `None`.
+#[inline(always)]
 fn match_byte(pattern: &[u8], byte: u8, case: Case) -> Option<&[u8]> {
     match pattern {
         [] => None,

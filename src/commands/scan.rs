@@ -16,10 +16,11 @@ pub(super) fn keys(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (keyspace, reply) = (&ctx.core.keyspace, &mut ctx.client.reply);
     let begun = reply.array_deferred();
     let (mut found, mut expired) = (0, KeyList::default());
-    for record in keyspace.iter(ctx.client.db) {
+    let (db, prefix) = (ctx.client.db, glob::literal_prefix(pattern));
+    let visit = |record: &Record| {
         let key = record.key();
-        if pattern != ANY && !glob::matches(pattern, key) {
-            continue;
+        if pattern != ANY && !(key.starts_with(prefix) && glob::matches(pattern, key)) {
+            return;
         }
         if !keyspace.is_expired(record) {
             reply.bulk(key);
@@ -27,6 +28,10 @@ pub(super) fn keys(ctx: &mut Context<'_>) -> Result<(), Error> {
         } else if keyspace.logs_shown_expiry() {
             expired.push(key);
         }
+    };
+    match keyspace.slot_of_pattern(db, pattern) {
+        Some(slot) => keyspace.iter_slot(db, slot).for_each(visit),
+        None => keyspace.iter(db).for_each(visit),
     }
     reply.end(begun, found);
     remove_expired(ctx, &expired);
@@ -206,7 +211,10 @@ pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let options = Options::parse(ctx.cursor(2), None)?;
     let (keyspace, mut found) = (&ctx.core.keyspace, Found::default());
     let visit = |record: &_| found.add(keyspace, &options, record);
-    let next = keyspace.scan(ctx.client.db, cursor, options.count, visit);
+    let next = match keyspace.slot_of_pattern(ctx.client.db, options.pattern) {
+        Some(slot) => keyspace.scan_slot(ctx.client.db, slot, cursor, options.count, visit),
+        None => keyspace.scan(ctx.client.db, cursor, options.count, visit),
+    };
     found.reply(ctx, itoa::Buffer::new().format(next));
     Ok(())
 }

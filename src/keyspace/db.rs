@@ -204,8 +204,9 @@ impl Db {
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
         audit::any_key(Use::Read);
-        let tables = (0..).map(Slot).zip(&self.tables);
-        tables.filter(|&(slot, _)| !self.counts.keys.is_hidden(slot)).flat_map(|it| it.1.iter())
+        let next = |from| self.counts.keys.next_used(from);
+        let slots = std::iter::successors(next(Slot(0)), move |slot| next(Slot(slot.0 + 1)));
+        slots.flat_map(|slot| self.tables[slot.index()].iter())
     }
 
     pub(super) fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
@@ -309,7 +310,8 @@ impl Db {
         self.next_slot(among, Slot(slot.0 + 1)).map_or(0, |slot| u64::from(slot.0))
     }
 
-    fn slot_bits(&self) -> u32 {
+    /// The number of low bits of a cursor that name its slot: 0 without cluster mode.
+    pub(super) fn slot_bits(&self) -> u32 {
         if self.slots > 1 { SLOT_BITS } else { 0 }
     }
 

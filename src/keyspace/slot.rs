@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use serde::{Deserialize, Deserializer, Serialize, de};
 
+use crate::base::glob;
 use crate::base::limits::SLOTS;
 
 /// One of a cluster's 16,384 hash slots.
@@ -39,9 +40,9 @@ impl Slot {
 
     /// Returns the slot of all keys that match a glob pattern, if the pattern decides it.
     pub fn of_pattern(pattern: &[u8]) -> Option<Slot> {
-        match pattern.iter().position(|byte| b"*?[\\".contains(byte)) {
-            Some(special) => Slot::of_prefix(&pattern[..special]),
-            None => Some(Slot::of_key(pattern)),
+        match glob::literal_prefix(pattern) {
+            key if key == pattern => Some(Slot::of_key(key)),
+            prefix => Slot::of_prefix(prefix),
         }
     }
 

@@ -1,6 +1,8 @@
 //! Access to keys without their names: SCAN, KEYS, RANDOMKEY, slots, and figures of the tables.
 //! RANDOMKEY and the removal of a slot can remove keys. The other functions have no side effects.
 
+use std::cmp::Ordering;
+
 use super::events::EventClass;
 use super::modified::Cause;
 use super::slot_table::TableKind;
@@ -39,6 +41,36 @@ impl Keyspace {
             }
         }
         cursor
+    }
+
+    /// In cluster mode, returns the slot of all keys that match a pattern, if the pattern decides
+    /// it. Returns `None` for a hidden slot, which the walks over all slots leave out.
+    pub fn slot_of_pattern(&self, db: usize, pattern: &[u8]) -> Option<Slot> {
+        let db = &self.dbs[db];
+        if db.slot_bits() == 0 {
+            return None;
+        }
+        Slot::of_pattern(pattern).filter(|&slot| !db.counts(TableKind::Keys).is_hidden(slot))
+    }
+
+    /// Works like [`Keyspace::scan`] in cluster mode, with the same cursors, but skips all slots
+    /// except one.
+    pub fn scan_slot(
+        &self,
+        db: usize,
+        slot: Slot,
+        cursor: u64,
+        count: usize,
+        visit: impl FnMut(&Record),
+    ) -> u64 {
+        let bits = self.dbs[db].slot_bits();
+        let position = match (cursor % (1 << bits)).cmp(&slot.0.into()) {
+            Ordering::Less => 0,
+            Ordering::Equal => cursor >> bits,
+            Ordering::Greater => return 0,
+        };
+        let next = self.scan_slots(db, (slot, position), slot, count, visit);
+        next.map_or(0, |(_, position)| position << bits | u64::from(slot.0))
     }
 
     /// Works like [`Keyspace::scan`] in cluster mode, but ends after the slot `last`. A position is

@@ -170,3 +170,21 @@ fn one_scan_visits_all_nodes() {
     assert_eq!(again.items()[1].items().len(), tagged.len());
     client.expect(&[("CLUSTERSCAN 0-{foo}-x", "(error) ERR Invalid cursor")]);
 }
+
+#[test]
+fn a_pattern_with_a_hash_tag_visits_only_its_slot() {
+    let members = start_cluster(1, &[]);
+    let mut client = members[0].connect();
+    let tagged: BTreeSet<String> = (0..50).map(|number| format!("{{foo}}{number}")).collect();
+    tagged.iter().for_each(|key| _ = client.run(&format!("SET {key} 1")));
+    (0..500).for_each(|number| _ = client.run(&format!("SET key{number} 1")));
+    assert_eq!(BTreeSet::from_iter(client.run("KEYS {foo}*").texts()), tagged);
+    let (mut cursor, mut keys) = ("0".to_owned(), BTreeSet::new());
+    for _ in 0..6 {
+        let reply = client.run(&format!("SCAN {cursor} MATCH {{foo}}*"));
+        keys.extend(reply.items()[1].texts());
+        cursor = reply.items()[0].text();
+    }
+    assert_eq!(keys, tagged);
+    client.expect(&[("KEYS key7", "[\"key7\"]"), ("SCAN 0 MATCH {none}*", "[\"0\", []]")]);
+}
