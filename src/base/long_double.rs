@@ -42,7 +42,7 @@ impl LongDouble {
         let (magnitude, exact_zero) = match literal.kind {
             FloatKind::Infinite => return Some(Self::infinite(literal.negative)),
             FloatKind::Decimal { digits, is_zero } => {
-                (digits.parse::<X87DoubleExtended>().ok()?, is_zero)
+                (parse_short(digits).or_else(|| digits.parse().ok())?, is_zero)
             }
             FloatKind::Hexadecimal(hex) => {
                 let (significand, exponent) = hex.rounded(PRECISION, EXPONENT_MIN);
@@ -112,6 +112,26 @@ impl LongDouble {
         }
         out
     }
+}
+
+/// Converts a valid decimal number without a sign, if integers of 128 bits are enough for that. The
+/// library's conversion takes longer than all the rest of a command.
+fn parse_short(text: &str) -> Option<X87DoubleExtended> {
+    let (digits, power) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
+    let append = |n: u128, digit: u8| n.checked_mul(10)?.checked_add(u128::from(digit - b'0'));
+    let n = whole.bytes().chain(fraction.bytes()).try_fold(0, append)?;
+    let power = i32::from(power.parse::<i16>().ok()?) - fraction.len() as i32;
+    // The number is n * 5^power * 2^power. The largest power of 5 in 64 bits is below 2^63.
+    let fives = u128::from(5u64.checked_pow(power.unsigned_abs())?);
+    let (significand, exponent) = if power >= 0 || n == 0 {
+        (n.checked_mul(fives)?, power)
+    } else {
+        // The quotient has 65 to 126 bits. One more bit tells the rounding about a remainder.
+        let (shift, dividend) = (n.leading_zeros() as i32, n << n.leading_zeros());
+        ((dividend / fives) << 1 | u128::from(dividend % fives != 0), power - shift - 1)
+    };
+    Some(X87DoubleExtended::from_u128(significand).value.scalbn(exponent))
 }
 
 /// Appends `significand` / 2^`shift`, rounded to DECIMALS digits after the point, ties to even.
@@ -298,6 +318,13 @@ mod tests {
             let b = sum - a;
             let ours = LongDouble::from_i64(a).checked_add(LongDouble::from_i64(b)).unwrap();
             prop_assert_eq!(ours.to_human(), sum.to_string());
+        }
+
+        #[test]
+        fn short_numbers_are_rounded_as_by_the_library(
+            text in r"[0-9]{1,10}(\.[0-9]{0,18})?(e-?[0-9])?|2[0-9]{19}\.0{0,15}1?",
+        ) {
+            prop_assert_eq!(parse_short(&text), text.parse().ok());
         }
 
         #[test]
