@@ -265,7 +265,10 @@ impl Union {
             make_dense(string)?;
         }
         let mut hint = Hint::default();
-        for (index, &value) in self.registers.iter().enumerate() {
+        // Most registers of a sparse union are zero.
+        let blocks = (0..).step_by(16).zip(self.registers.as_chunks::<16>().0);
+        let used = blocks.filter(|(_, block)| **block != [0; 16]);
+        for (index, &value) in used.flat_map(|(first, block)| (first..).zip(block)) {
             if form_of_header(string) == DENSE_FORM {
                 dense::pack(&self.registers, &mut string[HEADER_BYTES..]);
                 break;

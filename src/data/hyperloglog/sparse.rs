@@ -6,6 +6,7 @@
 use arrayvec::ArrayVec;
 
 use super::{Corrupt, HEADER_BYTES};
+use crate::base::alloc::size_class;
 
 /// The first byte of a long run of zeros: `01xxxxxx xxxxxxxx`.
 const WIDE: u8 = 0x40;
@@ -19,8 +20,6 @@ const VALUES_MAX: usize = 4;
 pub(super) const VALUE_MAX: u8 = 32;
 /// After a change, this many runs are checked for merging (Redis: scanlen).
 const JOINED_RUNS_MAX: usize = 5;
-/// When a string is full, its capacity doubles, but grows by at most about this many bytes.
-const GROWTH_BYTES_MAX: usize = 300;
 
 /// A run: neighbouring registers with the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,7 +153,7 @@ pub(super) fn raise(
         return Ok(Raised::TooLong);
     }
     if string.capacity() - string.len() < parts.len() {
-        string.reserve_exact(parts.capacity() + string.len().min(GROWTH_BYTES_MAX));
+        string.reserve_exact(size_class(string.len() + parts.len()) - string.len());
     }
     string.splice(place.at..place.at + run.bytes, parts);
     join(string, before.unwrap_or(BEGIN).at);
