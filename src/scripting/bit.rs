@@ -28,10 +28,10 @@ pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(table)
 }
 
-/// The lowest 32 bits of a number. Fractions are rounded.
+/// The lowest 32 bits of a number. Fractions are rounded. As in LuaBitOp, this holds up to 2^51.
 fn to_bits(n: f64) -> i32 {
-    const RANGE: f64 = (1u64 << 32) as f64;
-    n.round_ties_even().rem_euclid(RANGE) as u32 as i32
+    // The last bit of this sum has the value 1.
+    (n + (3u64 << 51) as f64).to_bits() as i32
 }
 
 fn one(lua: &Lua, table: &Table, name: &str, run: fn(i32) -> i32) -> mlua::Result<()> {

@@ -68,12 +68,14 @@ pub(super) fn is_plain(pattern: &[u8]) -> bool {
 
 impl<'a> Matcher<'a> {
     /// Creates a matcher for which `^` is an ordinary character, as in `gmatch`.
+    #[inline(always)] // a returned matcher would be copied with all its captures
     pub fn unanchored(subject: &'a [u8], pattern: &'a [u8], watch: &'a Watch) -> Self {
         let (pattern, captures) = (until_nul(pattern), [Capture::Position(0); CAPTURES_MAX]);
         Matcher { subject, pattern, is_anchored: false, watch, captures, count: 0, depth: 0 }
     }
 
     /// Creates a matcher. If the pattern begins with `^`, a match must begin where the search does.
+    #[inline(always)]
     pub fn new(subject: &'a [u8], pattern: &'a [u8], watch: &'a Watch) -> Self {
         let rest = pattern.strip_prefix(b"^");
         let mut matcher = Matcher::unanchored(subject, rest.unwrap_or(pattern), watch);
@@ -87,16 +89,44 @@ impl<'a> Matcher<'a> {
 
     /// Finds the first match that begins at `from` or later.
     pub fn find(&mut self, from: usize) -> Result<Option<Range<usize>>, Stop> {
+        let mut needed = None;
         for start in from..self.subject.len() + 1 {
             self.count = 0;
+            if self.is_ruled_out(needed, start)? {
+                continue;
+            }
             if let Some(end) = self.sequence(start, self.pattern)? {
                 return Ok(Some(start..end));
             }
             if self.is_anchored {
                 break;
             }
+            if start == from {
+                needed = self.first_class(self.pattern)?;
+            }
         }
         Ok(None)
+    }
+
+    /// The class of the first character of each match, if there is one. Call this only after an
+    /// attempt with the pattern has failed: that attempt reports the errors up to this class.
+    fn first_class<'p>(&self, mut pattern: &'p [u8]) -> Result<Option<&'p [u8]>, Stop> {
+        while let [b'(' | b')', rest @ ..] = pattern {
+            pattern = rest;
+        }
+        if let [] | [b'$'] | [ESCAPE, b'b' | b'f' | b'0'..=b'9', ..] = pattern {
+            return Ok(None);
+        }
+        let (class, rest) = self.split_class(pattern)?;
+        Ok((!matches!(rest, [b'*' | b'-' | b'?', ..])).then_some(class))
+    }
+
+    /// Whether the result of `first_class` shows that no match begins at a position.
+    #[inline(always)]
+    fn is_ruled_out(&self, needed: Option<&[u8]>, at: usize) -> Result<bool, Stop> {
+        let Some(class) = needed else { return Ok(false) };
+        self.watch.spend(1)?;
+        Ok(!self.accepts(class, at)?)
     }
 
     /// The number of captures of the last match.
@@ -185,7 +215,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Whether the subject has a character of the class at a position.
-    #[inline]
+    #[inline(always)]
     fn accepts(&self, class: &[u8], at: usize) -> Result<bool, Stop> {
         let Some(&byte) = self.subject.get(at) else { return Ok(false) };
         Ok(match class {
@@ -205,8 +235,14 @@ impl<'a> Matcher<'a> {
             last += 1;
         }
         self.watch.spend((last - from) / 8)?;
-        for at in (from..last + 1).rev() {
-            if let Some(end) = self.attempt(at, rest)? {
+        if let Some(end) = self.attempt(last, rest)? {
+            return Ok(Some(end));
+        }
+        let needed = self.first_class(rest)?;
+        for at in (from..last).rev() {
+            if !self.is_ruled_out(needed, at)?
+                && let Some(end) = self.attempt(at, rest)?
+            {
                 return Ok(Some(end));
             }
         }
@@ -214,13 +250,19 @@ impl<'a> Matcher<'a> {
     }
 
     fn shortest(&mut self, class: &[u8], mut at: usize, rest: &[u8]) -> Matched {
-        loop {
-            let matched = self.attempt(at, rest)?;
-            if matched.is_some() || !self.accepts(class, at)? {
-                return Ok(matched);
-            }
-            at += 1;
+        if let Some(end) = self.attempt(at, rest)? {
+            return Ok(Some(end));
         }
+        let needed = self.first_class(rest)?;
+        while self.accepts(class, at)? {
+            at += 1;
+            if !self.is_ruled_out(needed, at)?
+                && let Some(end) = self.attempt(at, rest)?
+            {
+                return Ok(Some(end));
+            }
+        }
+        Ok(None)
     }
 
     fn open(&mut self, capture: Capture, at: usize, rest: &[u8]) -> Matched {

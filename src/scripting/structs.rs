@@ -40,6 +40,7 @@ impl<'a> Format<'a> {
         Format { rest: until_nul(text), little: true, align: 1 }
     }
 
+    #[inline(always)]
     fn number(&mut self) -> Result<Option<usize>, Raised> {
         let digits = self.rest.iter().take_while(|b| b.is_ascii_digit()).count();
         if digits == 0 {
@@ -56,6 +57,7 @@ impl<'a> Format<'a> {
         }
     }
 
+    #[inline(always)]
     fn next(&mut self) -> Result<Option<Item>, Raised> {
         let Some((&letter, rest)) = self.rest.split_first() else { return Ok(None) };
         self.rest = rest;
@@ -124,7 +126,7 @@ fn pack(args: Args<'_>, results: &mut Results<'_>) -> Result<(), Raised> {
     let args = args.followed_by_nil();
     let text = args.bytes(1)?;
     let mut format = Format::new(&text);
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(4 * INTEGER_BYTES_MAX);
     let mut arg = 2;
     while let Some(item) = format.next()? {
         results.walk().reserve(&mut out, 2 * INTEGER_BYTES_MAX)?;

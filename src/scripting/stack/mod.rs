@@ -314,6 +314,7 @@ impl<'s> Args<'s> {
     }
 
     /// An argument as a number. Strings are converted by Lua's rules. None for other values.
+    #[inline]
     pub fn to_number(self, index: usize) -> Option<f64> {
         if index == 0 || index > self.len() {
             return None;
@@ -328,12 +329,17 @@ impl<'s> Args<'s> {
     }
 
     /// Like `to_number`, but returns an error for other values.
+    #[inline]
     pub fn number(self, index: usize) -> Result<f64, Raised> {
         self.to_number(index).ok_or_else(|| self.unexpected(index, "number"))
     }
 
     /// The text of an argument. It must be a string or a number.
+    #[inline(always)]
     pub fn bytes(self, index: usize) -> Result<Cow<'s, [u8]>, Raised> {
+        if let Some(text) = self.text(index) {
+            return Ok(Cow::Borrowed(text));
+        }
         self.get(index).to_bytes().ok_or_else(|| self.unexpected(index, "string"))
     }
 
@@ -345,6 +351,7 @@ impl<'s> Args<'s> {
         }
     }
 
+    #[cold]
     fn unexpected(self, index: usize, wanted: &str) -> Raised {
         let found = match self.get(index) {
             Item::Absent => self.missing_name,
@@ -654,6 +661,7 @@ impl<'s> Results<'s> {
         self.push(|state| unsafe { ffi::lua_pushboolean(state, value.into()) });
     }
 
+    #[inline]
     pub fn number(&mut self, value: f64) {
         // SAFETY: See `nil`.
         self.push(|state| unsafe { ffi::lua_pushnumber(state, value) });
