@@ -62,8 +62,7 @@ impl Acl {
     pub fn save(&self, path: &Path) -> io::Result<()> {
         let mut text = Vec::new();
         for user in self.iter() {
-            text.extend_from_slice(b"user ");
-            text.extend_from_slice(&user.line());
+            text.extend_from_slice(user.line());
             text.push(b'\n');
         }
         disk::overwrite(path, &text)

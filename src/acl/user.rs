@@ -1,12 +1,14 @@
 //! A user with passwords and selectors. The first selector contains the rules outside of
 //! parentheses.
 
+use std::sync::OnceLock;
+
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
 use super::selector::{Access, DbUse, Demand, Denied, Selector};
 use super::{RuleContext, RuleError, RulesError};
-use crate::base::text::repr;
+use crate::base::text::{self, repr};
 
 /// The SHA-256 hash of a password. The password itself is not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +33,7 @@ impl Hash {
     }
 
     fn hex(&self) -> String {
-        self.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        text::hex(&self.0)
     }
 }
 
@@ -47,6 +49,8 @@ pub struct User {
     passwords: Vec<Hash>,
     /// The selectors. There is always at least one.
     selectors: Vec<Selector>,
+    /// The last result of `line`. Each change of the rules must clear it.
+    line: OnceLock<Box<[u8]>>,
 }
 
 impl User {
@@ -59,6 +63,7 @@ impl User {
             skips_sanitizing: false,
             passwords: Vec::new(),
             selectors: vec![Selector::new(all_channels)],
+            line: OnceLock::new(),
         }
     }
 
@@ -80,6 +85,7 @@ impl User {
     }
 
     pub(super) fn apply(&mut self, rule: &[u8], context: RuleContext<'_>) -> Result<(), RuleError> {
+        self.line.take();
         match rule.to_ascii_lowercase().as_slice() {
             b"" => {}
             b"on" => self.enabled = true,
@@ -115,6 +121,7 @@ impl User {
 
     /// Replaces all passwords. With `None`, every password is accepted.
     pub(super) fn set_passwords(&mut self, passwords: &[Option<&[u8]>]) {
+        self.line.take();
         self.nopass = passwords.contains(&None);
         let needed = if self.nopass { &[] } else { passwords };
         self.passwords = needed.iter().flatten().copied().map(Hash::of).collect();
@@ -247,9 +254,9 @@ impl User {
         (&self.selectors[0], &self.selectors[1..])
     }
 
-    /// Returns the name and the rules, for the ACL file and ACL LIST.
-    pub fn line(&self) -> Vec<u8> {
-        self.words().join(&b' ')
+    /// Returns `user`, the name and the rules, for the ACL file and ACL LIST.
+    pub fn line(&self) -> &[u8] {
+        self.line.get_or_init(|| [b"user ", &self.words().join(&b' ')[..]].concat().into())
     }
 
     /// Returns the name and the rules for a configuration file, in which words can be quoted.
@@ -258,7 +265,7 @@ impl User {
         words.join(&b' ')
     }
 
-    /// Like [`User::line`], but each password is only a `#`.
+    /// Returns the name and the rules. Each password is only a `#`.
     pub(super) fn line_without_passwords(&self) -> Vec<u8> {
         self.words_with(self.passwords.iter().map(|_| String::new())).join(&b' ')
     }

@@ -43,7 +43,7 @@ pub fn fill_secret(out: &mut [u8]) {
 pub fn secret_digits(count: usize) -> String {
     let mut secret = vec![0; count.div_ceil(2)];
     fill_secret(&mut secret);
-    let mut digits: String = secret.iter().map(|byte| format!("{byte:02x}")).collect();
+    let mut digits = super::text::hex(&secret);
     digits.truncate(count);
     digits
 }
@@ -52,7 +52,7 @@ pub fn secret_digits(count: usize) -> String {
 pub fn hex_id() -> String {
     let mut raw = [0u8; 20];
     fill_secret(&mut raw);
-    raw.iter().map(|b| format!("{b:02x}")).collect()
+    super::text::hex(&raw)
 }
 
 /// The SplitMix64 generator: fast and evenly distributed, but not secret.

@@ -138,6 +138,12 @@ pub fn until_nul(bytes: &[u8]) -> &[u8] {
     &bytes[..memchr::memchr(0, bytes).unwrap_or(bytes.len())]
 }
 
+/// Returns two lowercase hex digits for each byte.
+pub fn hex(bytes: &[u8]) -> String {
+    let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
+    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 0xf)]).collect()
+}
+
 /// Returns an argument as Redis shows it in an error: up to the first NUL.
 pub fn error_text(bytes: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(until_nul(bytes))

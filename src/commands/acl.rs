@@ -99,7 +99,7 @@ pub fn acl_list(ctx: &mut Context<'_>) -> Result<(), Error> {
     let reply = &mut ctx.client.reply;
     reply.array(ctx.core.acl.len());
     for user in ctx.core.acl.iter() {
-        reply.bulk(&[b"user ", &user.line()[..]].concat());
+        reply.bulk(user.line());
     }
     Ok(())
 }

@@ -256,6 +256,10 @@ fn reply_names(reply: &mut Reply, names: impl Iterator<Item = &'static str> + Cl
 
 /// Writes one command with its subcommands, in the format of COMMAND INFO.
 fn reply_info(reply: &mut Reply, table: &Table, registered: &Registered) {
+    table.description(registered).info.write(reply, |reply| encode_info(reply, table, registered));
+}
+
+fn encode_info(reply: &mut Reply, table: &Table, registered: &Registered) {
     let command = registered.command;
     reply.array(10);
     reply.bulk(registered.full_name.as_bytes());
@@ -285,7 +289,7 @@ fn reply_info(reply: &mut Reply, table: &Table, registered: &Registered) {
         reply.set(0)
     }
     for subcommand in subcommands {
-        reply_info(reply, table, subcommand);
+        encode_info(reply, table, subcommand);
     }
 }
 
@@ -347,11 +351,11 @@ fn number(reply: &mut Reply, field: &str, value: i64) {
 
 fn reply_named_docs(reply: &mut Reply, table: &Table, registered: &Registered) {
     reply.bulk(registered.full_name.as_bytes());
-    reply_docs(reply, table, registered);
+    table.description(registered).docs.write(reply, |reply| encode_docs(reply, table, registered));
 }
 
 /// Writes one command with its subcommands, in the format of COMMAND DOCS.
-fn reply_docs(reply: &mut Reply, table: &Table, registered: &Registered) {
+fn encode_docs(reply: &mut Reply, table: &Table, registered: &Registered) {
     let command = registered.command;
     // Every declared syntax is valid, because a test parses all of them.
     let arguments = syntax::arguments_of(command).unwrap_or_default();

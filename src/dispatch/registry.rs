@@ -9,7 +9,7 @@ use super::rights;
 use crate::acl::Access;
 use crate::base::text::{error_text, until_nul};
 use crate::core::CommandId;
-use crate::resp::{Args, Error};
+use crate::resp::{Args, CachedReply, Error};
 
 /// A command in its table.
 #[derive(Debug)]
@@ -65,6 +65,14 @@ pub struct Table {
     slots: Box<[Slot; SLOTS]>,
     /// Number of containers and plain commands that clients can call.
     reachable: usize,
+    descriptions: Box<[Description]>,
+}
+
+/// What COMMAND INFO and COMMAND DOCS say of a command. Many clients ask on each new connection.
+#[derive(Debug, Default)]
+pub struct Description {
+    pub info: CachedReply,
+    pub docs: CachedReply,
 }
 
 /// A power of two, and at least twice the number of commands and subcommands. Because it is a
@@ -156,7 +164,8 @@ impl Table {
         }
         assert!(commands.len() <= COMMANDS_MAX, "SLOTS is too small");
         let slots = Box::new([Slot::default(); SLOTS]);
-        let mut table = Table { commands, slots, reachable: 0 };
+        let descriptions = commands.iter().map(|_| Description::default()).collect();
+        let mut table = Table { commands, slots, reachable: 0, descriptions };
         table.index();
         table
     }
@@ -173,6 +182,10 @@ impl Table {
     /// Keeps the table in memory until the program ends, because requests refer to it.
     pub fn leak(self) -> &'static Table {
         Box::leak(Box::new(self))
+    }
+
+    pub fn description(&self, registered: &Registered) -> &Description {
+        &self.descriptions[usize::from(registered.id.0)]
     }
 
     /// Fills the hash table. Subcommands are used less often, so they are added last.

@@ -20,5 +20,5 @@ pub use error::{Error, Redirect};
 pub use growth::{Overflow, ReplyLimits};
 pub use outgoing::Outgoing;
 pub use output::Output;
-pub use reply::{Deferred, Protocol, Reply, encode_push, write_header};
+pub use reply::{CachedReply, Deferred, Protocol, Reply, encode_push, write_header};
 pub use request::{Batch, Limits, Parser, ProtocolError, Sender};

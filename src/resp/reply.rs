@@ -3,7 +3,7 @@
 //! RESP2 and RESP3.
 
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
@@ -49,6 +49,21 @@ pub fn encode_push(protocol: Protocol, parts: &[&[u8]]) -> Vec<u8> {
     reply.push(parts.len());
     parts.iter().for_each(|part| reply.bulk(part));
     std::mem::take(reply.output.tail())
+}
+
+/// A reply that never changes. The first use with each protocol encodes it.
+#[derive(Debug, Default)]
+pub struct CachedReply([OnceLock<Box<[u8]>>; 2]);
+
+impl CachedReply {
+    pub fn write(&self, reply: &mut Reply, encode: impl FnOnce(&mut Reply)) {
+        let protocol = reply.protocol;
+        reply.put(self.0[protocol as usize].get_or_init(|| {
+            let mut first = Reply { protocol, ..Reply::default() };
+            encode(&mut first);
+            first.output.iter().collect::<Vec<_>>().concat().into()
+        }));
+    }
 }
 
 /// Keeps a blob in memory until the reply is sent.

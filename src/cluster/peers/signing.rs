@@ -13,6 +13,7 @@
 use ring::hmac;
 use subtle::ConstantTimeEq;
 
+use crate::base::text;
 use crate::cluster::NodeId;
 
 const PREFIX: &[u8] = b"signed ";
@@ -63,7 +64,7 @@ fn signature(key: &PasswordHash, sender: NodeId, text: &[u8]) -> String {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
     context.update(sender.as_bytes());
     context.update(text);
-    context.sign().as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    text::hex(context.sign().as_ref())
 }
 
 #[cfg(test)]

@@ -142,6 +142,21 @@ impl SlotTable {
         self.owners[usize::from(slot.0)]
     }
 
+    /// The longest ranges (first, last, owner) of slots with the same owner, in order.
+    pub fn ranges_by_owner(&self) -> Vec<(Slot, Slot, NodeIndex)> {
+        let mut ranges: Vec<(Slot, Slot, NodeIndex)> = Vec::new();
+        for (span, row) in self.rows.iter() {
+            let Some(owner) = row.owner else { continue };
+            match ranges.last_mut() {
+                Some((_, last, before)) if last.0 + 1 == span.first() && *before == owner => {
+                    *last = Slot(span.last());
+                }
+                _ => ranges.push((Slot(span.first()), Slot(span.last()), owner)),
+            }
+        }
+        ranges
+    }
+
     /// The slots of a node. `None` if it owns none.
     pub fn owned_by(&self, node: NodeIndex) -> Option<&SlotSet> {
         self.owned.get(&node).filter(|owned| owned.count > 0).map(|owned| &owned.slots)

@@ -1,48 +1,32 @@
 //! Subcommands of CLUSTER that describe the cluster as nested replies: SLOTS, SHARDS, LINKS.
 
+use std::collections::BTreeMap;
+
 use super::{parts, viewer};
-use crate::cluster::{
-    Cluster, EndpointType, Link, Node, NodeFlags, NodeIndex, ShardId, Viewer, all_slots,
-};
+use crate::cluster::{Cluster, EndpointType, Link, Node, NodeFlags, NodeIndex, ShardId, Viewer};
 use crate::dispatch::Context;
-use crate::keyspace::Slot;
 use crate::resp::{Error, Reply};
 
 pub fn cluster_slots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let viewer = viewer(ctx.client);
     let (cluster, reply) = parts(ctx)?;
-    let ranges = ranges_by_owner(cluster);
+    let ranges = cluster.slots().ranges_by_owner();
+    let readable = cluster.nodes().iter().filter(|(_, node)| may_be_read(node));
+    let mut all_replicas: Vec<_> =
+        readable.filter_map(|(index, node)| Some((node.replica_of?, &node.id, index))).collect();
+    // All nodes give the same reply, so that a client can compare replies to detect a change.
+    all_replicas.sort_unstable();
     reply.array(ranges.len());
     for (first, last, owner) in ranges {
-        let mut replicas: Vec<NodeIndex> = cluster
-            .nodes()
-            .replicas_of(owner)
-            .filter(|&node| may_be_read(&cluster.nodes()[node]))
-            .collect();
-        // All nodes give the same reply, so that a client can compare replies to detect a change.
-        replicas.sort_by_key(|&replica| cluster.nodes()[replica].id);
-        reply.array(3 + replicas.len());
+        let from_owner = &all_replicas[all_replicas.partition_point(|it| it.0 < owner)..];
+        let replicas = from_owner.iter().take_while(|it| it.0 == owner);
+        reply.array(3 + replicas.clone().count());
         reply.int(first.0.into());
         reply.int(last.0.into());
         reply_endpoint(cluster, owner, viewer, reply);
-        for replica in replicas {
-            reply_endpoint(cluster, replica, viewer, reply);
-        }
+        replicas.for_each(|&(_, _, replica)| reply_endpoint(cluster, replica, viewer, reply));
     }
     Ok(())
-}
-
-/// Returns ranges of slots with the same owner, in order.
-fn ranges_by_owner(cluster: &Cluster) -> Vec<(Slot, Slot, NodeIndex)> {
-    let mut ranges: Vec<(Slot, Slot, NodeIndex)> = Vec::new();
-    for slot in all_slots() {
-        let Some(owner) = cluster.slots().owner(slot) else { continue };
-        match ranges.last_mut() {
-            Some((_, last, before)) if last.0 + 1 == slot.0 && *before == owner => *last = slot,
-            _ => ranges.push((slot, slot, owner)),
-        }
-    }
-    ranges
 }
 
 /// Whether clients may read from a replica. The replica must not be marked as failed, and must have
@@ -68,8 +52,8 @@ fn reply_endpoint(cluster: &Cluster, index: NodeIndex, viewer: Viewer, reply: &m
     let named = preferred != EndpointType::Hostname && !node.hostname.is_empty();
     let hostname = named.then_some(("hostname", &*node.hostname));
     let zone = Some(("availability-zone", &*node.for_clients.zone)).filter(|it| !it.1.is_empty());
-    let rest: Vec<_> = [ip, hostname, zone].into_iter().flatten().collect();
-    reply.map(rest.len());
+    let rest = [ip, hostname, zone].into_iter().flatten();
+    reply.map(rest.clone().count());
     for (name, text) in rest {
         reply.bulk(name.as_bytes());
         reply.bulk(text.as_bytes());
@@ -110,11 +94,13 @@ fn shards(cluster: &Cluster) -> Vec<(ShardId, Vec<NodeIndex>)> {
     let mut hidden = NodeFlags::HANDSHAKE;
     hidden.set(NodeFlags::MYSELF, cluster.peers.has_left_cluster());
     let known = cluster.nodes().iter().filter(|(_, node)| !node.is(hidden));
+    let mut places = BTreeMap::new();
     for (index, node) in known {
-        match shards.iter_mut().find(|(shard, _)| *shard == node.shard) {
-            Some((_, nodes)) => nodes.push(index),
-            None => shards.push((node.shard, vec![index])),
-        }
+        let place = *places.entry(node.shard).or_insert_with(|| {
+            shards.push((node.shard, Vec::new()));
+            shards.len() - 1
+        });
+        shards[place].1.push(index);
     }
     shards
 }

@@ -28,23 +28,23 @@ pub fn cluster_slot_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, core) = (cluster(ctx)?, &*ctx.core);
     let enabled = core.config.cluster_slot_stats_enabled;
     let metrics: Vec<Metric> = METRICS.into_iter().filter(|it| enabled.contains(it.1)).collect();
-    let mut slots: Vec<Slot> =
-        all_slots().filter(|&slot| cluster.router().is_in_shard(slot)).collect();
+    let is_own = |slot: &Slot| cluster.router().is_in_shard(*slot);
     let mut options = ctx.cursor(FIRST);
-    if options.remaining() == 3 && options.take_word("SLOTSRANGE") {
+    let slots: Vec<Slot> = if options.remaining() == 3 && options.take_word("SLOTSRANGE") {
         let (first, last) = (parse_slot(options.required()?)?, parse_slot(options.required()?)?);
         if first > last {
             return Err(Error::err(format_args!(
                 "Start slot number {first} is greater than end slot number {last}"
             )));
         }
-        slots.retain(|slot| (first..=last).contains(&slot.0));
+        (first..=last).map(Slot).filter(is_own).collect()
     } else if options.take_word("ORDERBY") {
         let name = options.required()?;
         let metric = metrics.iter().find(|it| name.eq_ignore_ascii_case(it.0.as_bytes()));
         let (_, _, figure) =
             metric.ok_or_else(|| Error::err("Unrecognized sort metric for ORDERBY."))?;
         let (limit, is_ascending) = parse_order(options)?;
+        let mut slots: Vec<Slot> = all_slots().filter(is_own).collect();
         // Both sorts are stable, so slots with equal figures keep the order of their numbers.
         if is_ascending {
             slots.sort_by_cached_key(|&slot| figure(core, slot));
@@ -52,9 +52,10 @@ pub fn cluster_slot_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
             slots.sort_by_cached_key(|&slot| Reverse(figure(core, slot)));
         }
         slots.truncate(limit);
+        slots
     } else {
         return Err(wrong_shape(ctx));
-    }
+    };
     let reply = &mut ctx.client.reply;
     reply.array(slots.len());
     for slot in slots {

@@ -4,6 +4,7 @@
 use sha1::{Digest as _, Sha1};
 
 use crate::base::numbers::write_shortest;
+use crate::base::text;
 use crate::core::Core;
 use crate::dispatch::Context;
 use crate::resp::{Error, Reply};
@@ -87,7 +88,7 @@ impl Digest {
     }
 
     fn write(&self, reply: &mut Reply) {
-        let digits: String = self.0.iter().map(|byte| format!("{byte:02x}")).collect();
+        let digits = text::hex(&self.0);
         reply.simple(&digits);
     }
 }
@@ -149,7 +150,7 @@ mod tests {
     use crate::value::NewValue;
 
     fn hex(digest: Digest) -> String {
-        digest.0.iter().map(|byte| format!("{byte:02x}")).collect()
+        text::hex(&digest.0)
     }
 
     fn set(core: &mut Core, db: usize, name: &[u8], value: &[u8], expiry: Expiry) {

@@ -220,7 +220,7 @@ proptest! {
         prop_assert_eq!(decisions(&user, &table), expected.clone());
         // The line that describes the user must create an equal user.
         let line = user.line();
-        let words: Vec<&[u8]> = line.split(|b| *b == b' ').skip(1).collect();
+        let words: Vec<&[u8]> = line.split(|b| *b == b' ').skip(2).collect();
         let mut again = User::new(b"alice", true);
         again.apply_all(&words, context).unwrap();
         prop_assert!(again.has_rights_of(&user));
