@@ -9,7 +9,7 @@ mod table;
 
 pub use options::{Opt, Options, Subcommand, main, rounds};
 pub use server::{Core, Sample, Server, Spec, proc_bytes};
-pub use table::{Rows, Table, figure, print_head, print_row};
+pub use table::{Rows, Table, figure, median, print_head, print_row};
 
 /// The error is a message for the user.
 pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

@@ -229,13 +229,29 @@ impl Server {
     /// The processor time of all threads. It comes from the scheduler, because clock ticks are too
     /// inexact for idle nodes.
     pub fn cpu_seconds(&self) -> Result<f64> {
-        let mut nanoseconds = 0;
-        for thread in fs::read_dir(format!("/proc/{}/task", self.id()))? {
-            // The thread may have just ended.
-            let Ok(stat) = fs::read_to_string(thread?.path().join("schedstat")) else { continue };
-            nanoseconds += stat.split(' ').next().unwrap_or_default().parse::<u64>()?;
+        let (mut clock, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
+        // SAFETY: the calls only write `clock` and `time`.
+        let has_failed = unsafe {
+            libc::clock_getcpuclockid(self.id().cast_signed(), &mut clock) != 0
+                || libc::clock_gettime(clock, &mut time) != 0
+        };
+        if has_failed {
+            return Err("the server has ended".into());
         }
-        Ok(nanoseconds as f64 / 1e9)
+        Ok(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
+    }
+
+    /// The processor time of the thread that serves the clients.
+    pub fn serving_seconds(&self) -> Result<f64> {
+        let stat = fs::read_to_string(format!("/proc/{}/schedstat", self.id()))?;
+        Ok(stat.split(' ').next().unwrap_or_default().parse::<f64>()? / 1e9)
+    }
+
+    /// Whether no thread runs or waits for a processor.
+    pub fn is_idle(&self) -> bool {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.id())).into_iter().flatten();
+        let mut stats = threads.flat_map(|thread| fs::read_to_string(thread?.path().join("stat")));
+        !stats.any(|stat| stat.contains(") R "))
     }
 
     /// The number of requests that `benchmark` really sends. redis-benchmark sometimes fails if the

@@ -91,7 +91,8 @@ impl<'a> Table<'a> {
     }
 }
 
-fn median(values: impl Iterator<Item = f64>) -> f64 {
+/// Ignores values that are no number.
+pub fn median(values: impl Iterator<Item = f64>) -> f64 {
     let mut values = Vec::from_iter(values.filter(|value| !value.is_nan()));
     values.sort_by(f64::total_cmp);
     match values.len() {

@@ -2,7 +2,7 @@
 
 mod aof;
 mod big_values;
-mod cases;
+mod cliffs;
 mod data;
 mod floor;
 mod latency;
@@ -12,7 +12,6 @@ mod overview;
 mod rdb;
 mod replication;
 mod snapshot;
-mod values;
 
 fn main() -> std::process::ExitCode {
     if floor::is_wanted() {
@@ -23,7 +22,7 @@ fn main() -> std::process::ExitCode {
         overview::SUBCOMMAND,
         loads::SUBCOMMAND,
         memory::SUBCOMMAND,
-        values::SUBCOMMAND,
+        cliffs::SUBCOMMAND,
         big_values::SUBCOMMAND,
         latency::SUBCOMMAND,
         rdb::SUBCOMMAND,
