@@ -15,8 +15,10 @@ const PIPELINE_US: f64 = 200.0;
 /// With its preparation, a pipeline should take at most this long on the slowest server.
 const PIPELINE_MAX_US: f64 = 3000.0;
 const CALLS_MAX: f64 = 400.0;
-/// A case gets this many more rounds while it looks like a cliff, or two if a call is long.
-const SUSPECT_ROUNDS: usize = 6;
+/// The rounds of a usual case, and of one that looks like a cliff.
+const ROUNDS: (u32, u32) = (2, 8);
+/// The same, if one call is longer than a pipeline should be.
+const LONG_ROUNDS: (u32, u32) = (1, 3);
 const ELEMENTS_PER_COMMAND: u64 = 100;
 const ELEMENTS_PER_STEP: u64 = 1000;
 
@@ -123,25 +125,23 @@ impl<'a> Fixture<'a> {
         let preparation = halves(case.load.text).0;
         let calls_max =
             if preparation.is_empty() || preparation.contains("$i") { CALLS_MAX } else { 1.0 };
-        let mut slowest_us;
+        let mut rounds = 0;
         loop {
-            slowest_us = self.round(case)?;
-            let calls = (PIPELINE_US / least(&case.us)).min(PIPELINE_MAX_US / slowest_us);
+            let slowest_us = self.round(case)?;
+            let calls = (PIPELINE_US / least(&case.us)).ceil().min(PIPELINE_MAX_US / slowest_us);
             let calls = calls.min(calls_max) as u64;
-            if calls < 2 * case.calls || case.us[0].is_nan() {
-                break;
+            if calls >= 2 * case.calls && !case.us[0].is_nan() {
+                // Only costs from the same number of calls can be compared.
+                (case.calls, rounds) = (calls, 0);
+                case.us.fill(f64::NAN);
+                continue;
             }
-            // Only costs from the same number of calls can be compared.
-            case.calls = calls;
-            case.us.fill(f64::NAN);
-        }
-        let is_long = slowest_us > PIPELINE_MAX_US;
-        for round in 0..if is_long { 2 } else { SUSPECT_ROUNDS } {
-            if case.is_slow() || case.grows() || (round == 0 && !is_long) {
-                self.round(case)?;
+            rounds += 1;
+            let (usual, suspect) = if slowest_us > PIPELINE_MAX_US { LONG_ROUNDS } else { ROUNDS };
+            if rounds >= if case.is_slow() || case.grows() { suspect } else { usual } {
+                return self.each(|node| node.check(case.data, case.size));
             }
         }
-        self.each(|node| node.check(case.data, case.size))
     }
 
     /// Gives each server one pipeline. Returns the most µs of a call with its preparation.

@@ -14,7 +14,7 @@ const SIZE_STEP: u64 = 100;
 /// What a logarithm and the processor's caches may add in such a step.
 const GROWTH_SLACK: f64 = 6.0;
 /// A shorter pipeline may consist mostly of its round trip, so it proves no growth.
-const GROWTH_MIN_US: f64 = 250.0;
+const GROWTH_MIN_US: f64 = 100.0;
 const STALL_MS: f64 = 20.0;
 const QUICK_MS: f64 = 5.0;
 
