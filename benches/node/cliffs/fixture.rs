@@ -53,7 +53,8 @@ impl<'a> Fixture<'a> {
         self.fill(size)
     }
 
-    /// Makes the data, which must not be bigger now. Returns each server's longest step in ms.
+    /// Makes the data, which must not be bigger now. Returns each server's ms for the step that
+    /// takes longest on ours.
     pub fn fill(&mut self, size: u64) -> Result<Vec<f64>> {
         let (data, mut peak) = (self.data, size);
         if self.setting == Setting::Peak {
@@ -95,11 +96,14 @@ impl<'a> Fixture<'a> {
             for elements in chunks(step, span) {
                 Variables { elements, ..self.variables.clone() }.encode(template, &mut requests);
             }
+            let mut step_ms = vec![f64::NAN; longest_ms.len()];
             self.each(|node| {
-                let longest = &mut longest_ms[node.spec.column];
-                *longest = longest.max(node.run(&requests, false)?.serving_us / 1e3);
+                step_ms[node.spec.column] = node.run(&requests, false)?.serving_us / 1e3;
                 Ok(())
             })?;
+            if step_ms[0] > longest_ms[0].max(0.0) {
+                longest_ms.copy_from_slice(&step_ms);
+            }
         }
         Ok(())
     }
