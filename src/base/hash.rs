@@ -38,3 +38,11 @@ pub fn choose_seed(phrase: Option<&[u8]>) -> bool {
 pub fn hash(bytes: &[u8]) -> u64 {
     SipHasher13::new_with_keys(SEED[0].load(Relaxed), SEED[1].load(Relaxed)).hash(bytes)
 }
+
+/// Returns two names whose hashes have the same low 32 bits.
+#[cfg(test)]
+pub fn twins() -> [Vec<u8>; 2] {
+    let twins = ["80600", "109355"].map(|name| name.as_bytes().to_vec());
+    assert_eq!(hash(&twins[0]) as u32, hash(&twins[1]) as u32);
+    twins
+}

@@ -2,6 +2,7 @@
 //! keyspace, and import only from `base`.
 
 pub mod bits;
+pub mod deadlines;
 pub mod geohash;
 pub mod hashtable;
 pub mod hyperloglog;

@@ -230,9 +230,10 @@ unsafe impl Thin for Intset {
     }
 }
 
-/// A box. Before its content, the allocation has a word that identifies the type.
+/// A box. Before its content, the allocation has a word that identifies the type. Two boxes in one
+/// [`Slim`] must differ in `KIND`.
 #[repr(transparent)]
-pub struct Big<T>(Box<Marked<T>>);
+pub struct Big<T, const KIND: u8 = 0>(Box<Marked<T>>);
 
 #[repr(C, align(8))]
 struct Marked<T> {
@@ -241,15 +242,15 @@ struct Marked<T> {
 }
 
 // SAFETY: a [`Big`] is a pointer to a [`Marked`], which starts with the mark. The mark never
-// changes. Listpacks and intsets have other marks.
-unsafe impl<T> Thin for Big<T> {
+// changes. Listpacks, intsets and boxes of another `KIND` have other marks.
+unsafe impl<T, const KIND: u8> Thin for Big<T, KIND> {
     #[inline]
     fn marks(word: u32) -> bool {
-        word == BIG_MARK
+        word == BIG_MARK | u32::from(KIND)
     }
 }
 
-impl<T> Big<T> {
+impl<T, const KIND: u8> Big<T, KIND> {
     /// Returns the size of the allocation in bytes, without memory that the content owns.
     pub fn heap_bytes() -> usize {
         usable_size(size_of::<Marked<T>>())
@@ -261,13 +262,13 @@ impl<T> Big<T> {
     }
 }
 
-impl<T> From<T> for Big<T> {
+impl<T, const KIND: u8> From<T> for Big<T, KIND> {
     fn from(content: T) -> Self {
-        Big(Box::new(Marked { mark: BIG_MARK.to_le(), content }))
+        Big(Box::new(Marked { mark: (BIG_MARK | u32::from(KIND)).to_le(), content }))
     }
 }
 
-impl<T> Deref for Big<T> {
+impl<T, const KIND: u8> Deref for Big<T, KIND> {
     type Target = T;
 
     #[inline]
@@ -276,20 +277,20 @@ impl<T> Deref for Big<T> {
     }
 }
 
-impl<T> DerefMut for Big<T> {
+impl<T, const KIND: u8> DerefMut for Big<T, KIND> {
     #[inline]
     fn deref_mut(&mut self) -> &mut T {
         &mut self.0.content
     }
 }
 
-impl<T: fmt::Debug> fmt::Debug for Big<T> {
+impl<T: fmt::Debug, const KIND: u8> fmt::Debug for Big<T, KIND> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         T::fmt(self, f)
     }
 }
 
-impl<T: Clone> Clone for Big<T> {
+impl<T: Clone, const KIND: u8> Clone for Big<T, KIND> {
     fn clone(&self) -> Self {
         Big::from(T::clone(self))
     }

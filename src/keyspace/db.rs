@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::audit::{self, Use};
-use super::field_expiry::ExpiryIndex;
+use super::field_expiry::{ExpiringHashes, next_expiry};
 use super::slot::{Slot, SlotCounts};
 use super::slot_table::{Counts, Marked, Probe, Removable, SlotTable, TableKind};
 use super::snapshot::Snapshot;
@@ -15,6 +15,7 @@ use super::{Key, SlotSet};
 use crate::base::alloc::Mover;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
+use crate::data::deadlines::Deadline;
 use crate::data::hashtable::Stats;
 use crate::data::prefetch::prefetch;
 use crate::value::Record;
@@ -83,7 +84,7 @@ impl Db {
 
     /// The hashes with fields that expire.
     #[inline]
-    pub(super) fn field_expiries(&self) -> &ExpiryIndex {
+    pub(super) fn field_expiries(&self) -> &ExpiringHashes {
         &self.counts.fields
     }
 
@@ -92,9 +93,18 @@ impl Db {
         &self.counts.streams
     }
 
-    /// Removes a key from the list of hashes with fields that expire.
-    pub(super) fn forget_fields(&mut self, key: &[u8]) {
-        self.counts.fields.forget(key);
+    /// Whether a key has a hash with a field that expires before `now_ms`.
+    #[inline]
+    pub(super) fn has_due_fields(&self, key: &Key<'_>, now_ms: i64) -> bool {
+        self.counts.fields.get(0).is_some_and(|first| first.at_ms < now_ms)
+            && self.get(key).and_then(next_expiry).is_some_and(|at_ms| at_ms < now_ms)
+    }
+
+    /// Returns a hash that has this entry in [`Db::field_expiries`].
+    pub(super) fn listed_hash(&self, deadline: Deadline<(Slot, u32)>) -> &Record {
+        let (slot, low_bits) = deadline.hint;
+        let found = self.tables[slot.index()].listed_hash(low_bits, deadline.at_ms);
+        found.expect("each deadline has a hash")
     }
 
     #[inline]
@@ -196,9 +206,7 @@ impl Db {
         let table = std::mem::take(self.tables.get_mut(slot.index())?);
         self.counts.keys.clear_slot(slot);
         self.counts.expires.clear_slot(slot);
-        if self.counts.has_lists {
-            table.iter().for_each(|record| self.counts.forget(record.key()));
-        }
+        self.counts.forget_table(slot, &table);
         Some(table)
     }
 

@@ -3,74 +3,18 @@
 //! Commands report changed fields. Without fields that expire, the lists are empty and cost almost
 //! no time.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Excluded, Unbounded};
-
 use super::events::EventClass;
 use super::modified::Cause;
 use super::slot_table::Probe;
-use super::{ExpireMode, Key, Keyspace};
+use super::{ExpireMode, Key, Keyspace, Slot};
 use crate::base::limits::FIELDS_EXPIRED_PER_STEP;
+use crate::data::deadlines::Deadlines;
 use crate::value::{Record, ValueRef};
 
-/// Keys with a time, indexed by key and ordered by time. For a hash with fields that expire, the
-/// time is its earliest field expiry.
+/// The hashes with fields that expire. A hint is the slot of a key, and the low bits of its hash.
 ///
-/// Invariant: both collections contain the same keys with the same times.
-#[derive(Debug, Default)]
-pub(super) struct ExpiryIndex {
-    by_key: BTreeMap<Box<[u8]>, i64>,
-    order: BTreeSet<Entry>,
-}
-
-type Entry = (i64, Box<[u8]>);
-
-impl ExpiryIndex {
-    #[inline]
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_key.is_empty()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.by_key.len()
-    }
-
-    /// Adds, updates or removes the entry of a record.
-    pub(super) fn note(&mut self, record: &Record) {
-        match next_expiry(record) {
-            Some(at_ms) => self.set(record.key(), at_ms),
-            None => self.forget(record.key()),
-        }
-    }
-
-    /// Adds a key, or changes its time.
-    pub(super) fn set(&mut self, key: &[u8], at_ms: i64) {
-        if self.by_key.get(key) != Some(&at_ms) {
-            self.forget(key);
-            self.by_key.insert(key.into(), at_ms);
-            self.order.insert((at_ms, key.into()));
-        }
-    }
-
-    /// Removes the entry of a key, if it has one.
-    pub(super) fn forget(&mut self, key: &[u8]) {
-        if let Some((key, at_ms)) = self.by_key.remove_entry(key) {
-            self.order.remove(&(at_ms, key));
-        }
-    }
-
-    /// Returns the first entry after `passed`, if its time is over.
-    pub(super) fn next_due(&self, passed: Option<&Entry>, now_ms: i64) -> Option<&Entry> {
-        let start = passed.map_or(Unbounded, Excluded);
-        let next = self.order.range::<Entry, _>((start, Unbounded)).next();
-        next.filter(|(at_ms, _)| *at_ms < now_ms)
-    }
-
-    pub(super) fn is_due(&self, key: &[u8], now_ms: i64) -> bool {
-        self.order.first().is_some_and(|(at_ms, _)| *at_ms < now_ms)
-            && self.by_key.get(key).is_some_and(|&at| at < now_ms)
-    }
-}
+/// Invariant: each hash of the database is listed with its `Hash::listed_at`.
+pub(super) type ExpiringHashes = Deadlines<(Slot, u32)>;
 
 /// Returns the earliest field expiry of a record.
 pub(super) fn next_expiry(record: &Record) -> Option<i64> {
@@ -112,11 +56,11 @@ impl Keyspace {
         key: &Key<'_>,
         fields: impl Iterator<Item = &'f [u8]>,
     ) {
-        if !self.dbs[db].field_expiries().is_empty() {
+        if self.dbs[db].has_due_fields(key, self.now_ms) {
             if self.expire_mode.removes_on_write() {
                 self.expire_fields_if_due(db, key);
             }
-            if self.dbs[db].field_expiries().is_due(key.bytes, self.now_ms) {
+            if self.dbs[db].has_due_fields(key, self.now_ms) {
                 fields.for_each(|field| self.expire_field(db, key, field));
             }
         }
@@ -146,7 +90,7 @@ impl Keyspace {
     }
 
     fn expire_fields_if_due(&mut self, db: usize, key: &Key<'_>) {
-        while self.dbs[db].field_expiries().is_due(key.bytes, self.now_ms) {
+        while self.dbs[db].has_due_fields(key, self.now_ms) {
             let before = self.effects.stats.expired_subkeys;
             self.expire_fields(db, key);
             if !self.logs_shown_expiry || self.effects.stats.expired_subkeys == before {
@@ -178,18 +122,13 @@ impl Keyspace {
         let mut record = match dbs[db].probe(key, now_ms, snapshot) {
             Probe::Live(record) => record,
             Probe::Expired(removable) => return effects.expired(db, key, removable.remove()),
-            Probe::Vacant => return dbs[db].forget_fields(key.bytes),
+            Probe::Vacant => return,
         };
-        let needs_names = effects.deletions.noted || effects.events.reports_fields();
-        let due = match record.value() {
-            ValueRef::Hash(hash) if needs_names => hash.due_fields(now_ms, FIELDS_EXPIRED_PER_STEP),
-            _ => Vec::new(),
-        };
-        let (removed, emptied) = record.expire_fields(now_ms, FIELDS_EXPIRED_PER_STEP);
-        if removed == 0 {
+        let (due, emptied) = record.expire_fields(now_ms, FIELDS_EXPIRED_PER_STEP);
+        if due.is_empty() {
             return;
         }
-        effects.stats.expired_subkeys += removed as u64;
+        effects.stats.expired_subkeys += due.len() as u64;
         effects.events.notify_fields("hexpired", db, key.bytes, due.iter().map(AsRef::as_ref));
         effects.deletions.fields(db, key.bytes, due);
         effects.touch_by(Cause::Server, db, key.bytes, true);
@@ -202,17 +141,17 @@ impl Keyspace {
     /// Removes expired fields in a database until none is left or the time is up. Returns true if
     /// the time was up first.
     pub(super) fn expire_fields_in_db(&mut self, db: usize, time_is_up: impl Fn() -> bool) -> bool {
-        let mut passed = None;
-        while let Some(due) =
-            self.dbs[db].field_expiries().next_due(passed.as_ref(), self.now_ms).cloned()
+        let mut passed = 0;
+        while let Some(due) = self.dbs[db].field_expiries().get(passed)
+            && due.at_ms < self.now_ms
         {
             let before = self.effects.stats.expired_subkeys;
-            let key = self.key(&due.1);
-            if self.is_hidden(key.slot) {
+            if self.is_hidden(due.hint.0) {
                 // The hash stays in the list. The next cycle tries it again.
-                passed = Some(due);
+                passed += 1;
             } else {
-                self.expire_fields(db, &key);
+                let name = self.dbs[db].listed_hash(due).key().to_vec();
+                self.expire_fields(db, &self.key(&name));
             }
             let stats = &mut self.effects.stats;
             stats.expired_subkeys_active += stats.expired_subkeys - before;

@@ -5,7 +5,8 @@
 use std::collections::BTreeSet;
 
 use super::Keyspace;
-use super::field_expiry::{ExpiryIndex, next_expiry};
+use super::expiry_index::ExpiryIndex;
+use super::field_expiry::next_expiry;
 use crate::base::limits::EXPIRE_SLICE_US;
 use crate::io::budget::Slice;
 

@@ -22,6 +22,7 @@ mod effects;
 pub mod events;
 pub mod eviction;
 pub mod expiry;
+mod expiry_index;
 mod field_expiry;
 mod frozen;
 mod garbage;
@@ -434,7 +435,7 @@ impl Keyspace {
     /// Whether a stored key, or one of its fields, has an expiry before `time_ms`.
     pub fn is_due(&self, db: usize, key: &Key<'_>, time_ms: i64) -> bool {
         self.peek_stored(db, key).is_some_and(|record| record.is_expired(time_ms))
-            || self.dbs[db].field_expiries().is_due(key.bytes, time_ms)
+            || self.dbs[db].has_due_fields(key, time_ms)
     }
 
     // ---- changes

@@ -9,7 +9,7 @@ use std::mem::ManuallyDrop;
 use std::ops::Deref;
 
 use super::Key;
-use super::field_expiry::ExpiryIndex;
+use super::field_expiry::ExpiringHashes;
 use super::slot::{Slot, SlotCounts};
 use super::snapshot::Snapshot;
 use super::streams::StreamIndex;
@@ -67,16 +67,46 @@ impl Entry for Alias {
     }
 }
 
+/// What the lists of a database have about a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Listing {
+    None,
+    /// A hash is listed with this time.
+    Hash(i64),
+    /// A stream may be listed with its key.
+    Stream,
+}
+
+impl Listing {
+    #[inline]
+    fn of(record: &Record) -> Listing {
+        if is_listable(record) { Listing::of_value(record) } else { Listing::None }
+    }
+
+    #[inline(never)]
+    fn of_value(record: &Record) -> Listing {
+        match record.value() {
+            ValueRef::Hash(hash) => hash.listed_at().map_or(Listing::None, Listing::Hash),
+            ValueRef::Stream(_) => Listing::Stream,
+            _ => Listing::None,
+        }
+    }
+}
+
+/// This check runs for every changed record, and most records have other types.
+#[inline]
+fn is_listable(record: &Record) -> bool {
+    matches!(record.kind(), Type::Hash | Type::Stream)
+}
+
 /// Counts of a database: its keys, the keys that expire, and the hashes with fields that expire.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct Counts {
     pub(super) keys: SlotCounts,
     pub(super) expires: SlotCounts,
     /// The hashes with fields that expire, in all slots.
-    pub(super) fields: ExpiryIndex,
+    pub(super) fields: ExpiringHashes,
     pub(super) streams: StreamIndex,
-    /// False only if `fields` and `streams` are both empty.
-    pub(super) has_lists: bool,
     /// The number that the database had when the last snapshot began. SWAPDB does not change it.
     pub(super) label: usize,
 }
@@ -91,26 +121,45 @@ impl Counts {
         }
     }
 
-    /// Updates the lists of hashes and streams for a new or changed record.
+    /// Updates the lists of hashes and streams for a new or changed record. `old` is from before the
+    /// change. Never moves the record.
     #[inline]
-    fn note(&mut self, record: &Record) {
-        // This runs for every changed record, and most records have other types.
-        if self.has_lists || matches!(record.kind(), Type::Hash | Type::Stream) {
-            self.note_in_lists(record);
+    fn note(&mut self, slot: Slot, hash: u64, old: Listing, record: &mut Record) {
+        if old != Listing::None || is_listable(record) {
+            self.note_in_lists(slot, hash, old, record);
         }
     }
 
     #[inline(never)]
-    fn note_in_lists(&mut self, record: &Record) {
-        self.fields.note(record);
-        self.streams.note(record);
-        self.has_lists = !self.fields.is_empty() || !self.streams.is_empty();
+    fn note_in_lists(&mut self, slot: Slot, hash: u64, old: Listing, record: &mut Record) {
+        let old_ms = if let Listing::Hash(at_ms) = old { Some(at_ms) } else { None };
+        let new_ms = match record.boxed_mut() {
+            Some(ValueMut::Hash(fields)) => fields.relist(),
+            _ => None,
+        };
+        self.fields.change((slot, hash as u32), old_ms, new_ms);
+        if old == Listing::Stream || record.kind() == Type::Stream {
+            self.streams.note(record);
+        }
     }
 
-    /// Removes a key from the lists of hashes and streams.
-    pub(super) fn forget(&mut self, key: &[u8]) {
-        self.fields.forget(key);
-        self.streams.forget(key);
+    /// Removes a record from the lists of hashes and streams, before it leaves the database.
+    #[inline]
+    fn forget(&mut self, slot: Slot, record: &Record) {
+        match Listing::of(record) {
+            Listing::None => {}
+            Listing::Hash(at_ms) => {
+                self.fields.change((slot, hash(record.key()) as u32), Some(at_ms), None);
+            }
+            Listing::Stream => self.streams.forget(record.key()),
+        }
+    }
+
+    /// Removes all records of a slot from the lists of hashes and streams.
+    pub(super) fn forget_table(&mut self, slot: Slot, table: &SlotTable) {
+        if !self.fields.is_empty() || !self.streams.is_empty() {
+            table.iter().for_each(|record| self.forget(slot, record));
+        }
     }
 
     #[inline]
@@ -161,6 +210,13 @@ impl SlotTable {
         self.keys.get(key.hash, key.bytes)
     }
 
+    /// Finds a hash that is listed with this time, by the low bits of its key's hash.
+    pub(super) fn listed_hash(&self, low_bits: u32, at_ms: i64) -> Option<&Record> {
+        self.keys.bucket(low_bits).find(|record| {
+            hash(record.key()) as u32 == low_bits && Listing::of(record) == Listing::Hash(at_ms)
+        })
+    }
+
     /// Looks up `key`. The result can change or remove the record.
     #[inline]
     pub(super) fn probe<'t>(
@@ -192,7 +248,7 @@ impl SlotTable {
             self.expires.insert(key.hash, Alias::of(&record));
             counts.expires.increment(key.slot);
         }
-        counts.note(&record);
+        counts.note(key.slot, key.hash, Listing::None, &mut record);
         self.keys.insert(key.hash, record);
         counts.keys.increment(key.slot);
         displaced
@@ -425,7 +481,9 @@ impl<'t> RecordMut<'t> {
         self.keep_now();
         if self.record.boxed_mut().is_some_and(ValueMut::is_frozen) {
             let (label, key) = (self.place.counts.label, self.record.key().to_vec());
+            let old = Listing::of(self.record);
             self.place.snapshot.frozen.adopt(label, &key, || self.record.take_table());
+            self.place.counts.note(self.place.slot, self.place.hash, old, self.record);
         }
     }
 
@@ -478,16 +536,16 @@ impl<'t> RecordMut<'t> {
         self.record.boxed_mut()
     }
 
-    /// Removes at most `max` fields of a hash that expired before `now_ms`. Returns their number
+    /// Removes at most `max` fields of a hash that expired before `now_ms`. Returns their names
     /// and whether the hash is empty now.
-    pub(super) fn expire_fields(&mut self, now_ms: i64, max: usize) -> (usize, bool) {
+    pub(super) fn expire_fields(&mut self, now_ms: i64, max: usize) -> (Vec<Box<[u8]>>, bool) {
         self.keep();
         let removed = match self.record.boxed_mut() {
             Some(ValueMut::Hash(hash)) => {
                 let removed = hash.remove_due(now_ms, max);
                 (removed, hash.is_empty())
             }
-            _ => (0, false),
+            _ => (Vec::new(), false),
         };
         self.update_lists();
         removed
@@ -504,7 +562,8 @@ impl<'t> RecordMut<'t> {
 
     /// Updates the database's lists of hashes and streams.
     pub(super) fn update_lists(&mut self) {
-        self.place.counts.note(self.record);
+        let old = Listing::of(self.record);
+        self.place.counts.note(self.place.slot, self.place.hash, old, self.record);
     }
 
     /// Replaces the value and the expiry.
@@ -529,7 +588,7 @@ impl<'t> RecordMut<'t> {
     #[inline]
     fn edit<R>(&mut self, change: impl FnOnce(&mut Record) -> R) -> R {
         let Place { expires, counts, hash, slot, .. } = &mut self.place;
-        let had = self.record.has_expire();
+        let (had, old) = (self.record.has_expire(), Listing::of(self.record));
         // The alias is found before the change, while it still points to the record.
         let alias = had.then(|| Alias::find(expires, *hash, self.record));
         let result = change(self.record);
@@ -547,7 +606,7 @@ impl<'t> RecordMut<'t> {
             }
             (true, true) | (false, false) => {}
         }
-        counts.note(self.record);
+        counts.note(*slot, *hash, old, self.record);
         result
     }
 }
@@ -581,9 +640,7 @@ impl Removable<'_> {
             Alias::take(expires, hash, record);
             counts.expires.decrement(slot);
         }
-        if counts.has_lists {
-            counts.forget(record.key());
-        }
+        counts.forget(slot, record);
         counts.keys.decrement(slot);
         self.found.remove()
     }

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use super::field_expiry::ExpiryIndex;
+use super::expiry_index::ExpiryIndex;
 use super::slot_table::Probe;
 use super::{Key, Keyspace};
 use crate::base::limits::FIELDS_EXPIRED_PER_STEP;

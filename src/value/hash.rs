@@ -60,14 +60,20 @@ impl Limits {
 pub struct NotPairs;
 
 #[derive(Clone)]
-pub struct Hash(Slim<Listpack, Big<Extended>>);
+pub struct Hash(Slim<Listpack, Slim<TableBox, TripletsBox>>);
 
-/// The encodings other than a plain listpack.
+type TableBox = Big<Listed<Fields>>;
+type TripletsBox = Big<Listed<Triplets>, 1>;
+
+/// An encoding whose fields can expire.
 #[derive(Clone)]
-enum Extended {
-    Triplets(Triplets),
-    Table(Fields),
+struct Listed<T> {
+    fields: T,
+    /// [`Hash::listed_at`], or [`UNLISTED`]. An `Option` would need a larger size class.
+    at_ms: i64,
 }
+
+const UNLISTED: i64 = i64::MAX;
 
 enum Repr<L, E, T> {
     /// A listpack of alternating fields and values, without duplicate fields.
@@ -86,13 +92,17 @@ impl Hash {
         Hash(Slim::a(Listpack::new()))
     }
 
+    fn of_triplets(fields: Triplets) -> Self {
+        Hash(Slim::b(Slim::b(Big::from(Listed { fields, at_ms: UNLISTED }))))
+    }
+
     #[inline]
     fn repr(&self) -> Repr<&Listpack, &Triplets, &Fields> {
         match self.0.get() {
             Either::A(pairs) => Repr::Listpack(pairs),
-            Either::B(rich) => match &**rich {
-                Extended::Table(fields) => Repr::Table(fields),
-                Extended::Triplets(triplets) => Repr::Triplets(triplets),
+            Either::B(rich) => match rich.get() {
+                Either::A(table) => Repr::Table(&table.fields),
+                Either::B(triplets) => Repr::Triplets(&triplets.fields),
             },
         }
     }
@@ -101,9 +111,9 @@ impl Hash {
     fn repr_mut(&mut self) -> Repr<&mut Listpack, &mut Triplets, &mut Fields> {
         match self.0.get_mut() {
             Either::A(pairs) => Repr::Listpack(pairs),
-            Either::B(rich) => match &mut **rich {
-                Extended::Table(fields) => Repr::Table(fields),
-                Extended::Triplets(triplets) => Repr::Triplets(triplets),
+            Either::B(rich) => match rich.get_mut() {
+                Either::A(table) => Repr::Table(&mut table.fields),
+                Either::B(triplets) => Repr::Triplets(&mut triplets.fields),
             },
         }
     }
@@ -123,7 +133,7 @@ impl Hash {
     /// Creates a hash from a listpack of fields, values and expiries.
     pub fn from_triplets(triplets: Listpack, limits: Limits) -> Result<Self, NotTriplets> {
         let triplets = Triplets::from_listpack(triplets)?;
-        let mut hash = Hash(Slim::b(Big::from(Extended::Triplets(triplets))));
+        let mut hash = Hash::of_triplets(triplets);
         if hash.len() > limits.entries {
             hash.make_table();
         }
@@ -163,9 +173,9 @@ impl Hash {
         match self.repr() {
             Repr::Listpack(pairs) => pairs.heap_bytes(),
             Repr::Triplets(triplets) => {
-                Big::<Extended>::heap_bytes() + triplets.listpack().heap_bytes()
+                TripletsBox::heap_bytes() + triplets.listpack().heap_bytes()
             }
-            Repr::Table(fields) => Big::<Extended>::heap_bytes() + fields.heap_bytes(),
+            Repr::Table(fields) => TableBox::heap_bytes() + fields.heap_bytes(),
         }
     }
 
@@ -181,7 +191,10 @@ impl Hash {
     /// [`ValueMut::relocate`](super::ValueMut::relocate).
     pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         if let (0, Either::B(rich)) = (cursor, self.0.get_mut()) {
-            rich.relocate(mover);
+            match rich.get_mut() {
+                Either::A(table) => table.relocate(mover),
+                Either::B(triplets) => triplets.relocate(mover),
+            }
         }
         match self.repr_mut() {
             Repr::Listpack(pairs) => pairs.relocate(mover),
@@ -264,6 +277,29 @@ impl Hash {
             Repr::Triplets(triplets) => triplets.next_expiry(),
             Repr::Table(fields) => fields.next_expiry(),
         }
+    }
+
+    /// The result of the last [`Hash::relist`]. The keyspace needs this time to find the hash in its
+    /// list of deadlines, after a command has changed the fields.
+    #[inline]
+    pub fn listed_at(&self) -> Option<i64> {
+        let Either::B(rich) = self.0.get() else { return None };
+        let at_ms = match rich.get() {
+            Either::A(table) => table.at_ms,
+            Either::B(triplets) => triplets.at_ms,
+        };
+        (at_ms != UNLISTED).then_some(at_ms)
+    }
+
+    /// Remembers [`Hash::next_expiry`], and returns it.
+    pub fn relist(&mut self) -> Option<i64> {
+        let at_ms = self.next_expiry().unwrap_or(UNLISTED);
+        let Either::B(rich) = self.0.get_mut() else { return None };
+        match rich.get_mut() {
+            Either::A(table) => table.at_ms = at_ms,
+            Either::B(triplets) => triplets.at_ms = at_ms,
+        }
+        self.listed_at()
     }
 
     #[inline]
@@ -437,8 +473,7 @@ impl Hash {
     /// whether the field exists.
     pub fn set_expiry(&mut self, field: &[u8], expire_at: Option<i64>) -> bool {
         if let (Repr::Listpack(pairs), Some(_)) = (self.repr(), expire_at) {
-            let triplets = Triplets::of_pairs(pairs);
-            self.0 = Slim::b(Big::from(Extended::Triplets(triplets)));
+            *self = Hash::of_triplets(Triplets::of_pairs(pairs));
         }
         match self.repr_mut() {
             Repr::Listpack(pairs) => pairs.find(field, 1).is_some(),
@@ -453,20 +488,10 @@ impl Hash {
         }
     }
 
-    /// Returns the fields that [`Hash::remove_due`] would remove.
-    pub fn due_fields(&self, now_ms: i64, max: usize) -> Vec<Box<[u8]>> {
-        match self.repr() {
-            Repr::Listpack(_) => Vec::new(),
-            Repr::Triplets(triplets) => triplets.due_fields(now_ms, max),
-            Repr::Table(fields) => fields.due_fields(now_ms, max),
-        }
-    }
-
-    /// Removes fields that expired before `now_ms`, but at most `max`. Returns the number of
-    /// removed fields.
-    pub fn remove_due(&mut self, now_ms: i64, max: usize) -> usize {
+    /// Removes fields that expired before `now_ms`, but at most `max`. Returns their names.
+    pub fn remove_due(&mut self, now_ms: i64, max: usize) -> Vec<Box<[u8]>> {
         match self.repr_mut() {
-            Repr::Listpack(_) => 0,
+            Repr::Listpack(_) => Vec::new(),
             Repr::Triplets(triplets) => triplets.remove_due(now_ms, max),
             Repr::Table(fields) => fields.remove_due(now_ms, max),
         }
@@ -510,7 +535,8 @@ impl Hash {
                     fields.set_expiry(field, expiry);
                 }
             }
-            self.0 = Slim::b(Big::from(Extended::Table(fields)));
+            let at_ms = self.listed_at().unwrap_or(UNLISTED);
+            self.0 = Slim::b(Slim::a(Big::from(Listed { fields, at_ms })));
         }
         match self.repr_mut() {
             Repr::Table(fields) => fields,

@@ -38,6 +38,19 @@ impl<E: Entry> Table<E> {
         })
     }
 
+    /// Iterates over the bucket of the hashes that have these low bits.
+    pub fn bucket(&self, low_bits: u32) -> impl Iterator<Item = &E> {
+        let mut slots = Slots::none();
+        if self.segments.len() != 0 {
+            let chain = self.chain(low_bits.into());
+            chain.prefetch_here();
+            slots = chain.slots();
+        }
+        // SAFETY: each `slot` holds an entry, and the table is borrowed for as long as the
+        // references.
+        slots.map(|slot| unsafe { &*slot })
+    }
+
     /// Iterates over all entries, in no particular order.
     pub fn iter(&self) -> Iter<'_, E> {
         Iter { table: self, bucket: 0, slots: Slots::none(), left: self.len }

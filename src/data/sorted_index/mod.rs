@@ -7,7 +7,7 @@
 //! nodes, until it reaches items with the same score. Callers describe a position in the order by a
 //! [`Cut`].
 //!
-//! Used by `value::scored`.
+//! Used by `value::scored` and by `deadlines`.
 
 mod edges;
 mod leaf;

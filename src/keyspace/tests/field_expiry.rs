@@ -83,6 +83,22 @@ fn the_list_follows_the_keys() {
 }
 
 #[test]
+fn hashes_with_equal_deadlines_are_told_apart() {
+    let names = crate::base::hash::twins().map(|name| String::from_utf8(name).unwrap());
+    for times in [[1, 1], [1, 9], [9, 1]] {
+        let mut keyspace = standalone();
+        for (name, at_ms) in names.iter().zip(times) {
+            insert(&mut keyspace, name, hash_of(1, |_| Some(at_ms)));
+        }
+        assert_eq!(keyspace.field_expiring_len(0), 2);
+        keyspace.set_now(START_MS + 5);
+        run_cron(&mut keyspace);
+        let left = names.each_ref().map(|name| fields_of(&keyspace, name).is_some());
+        assert_eq!(left, times.map(|at_ms| at_ms > 5));
+    }
+}
+
+#[test]
 fn changes_through_a_reference_are_noted() {
     let mut keyspace = standalone();
     insert(&mut keyspace, "h", hash_of(2, |_| None));

@@ -165,6 +165,7 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
             if edit(value.expect("a collection"), rng, times, grows) {
                 keyspace.remove(db, &key, Free::Now);
             }
+            keyspace.note_fields(db, &key);
         }
     }
 }
@@ -172,6 +173,10 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
 type Records = BTreeMap<(usize, Vec<u8>), Record>;
 
 fn records(keyspace: &Keyspace) -> Records {
+    for db in 0..2 {
+        let expiring = keyspace.iter(db).filter_map(crate::keyspace::field_expiry::next_expiry);
+        assert_eq!(keyspace.field_expiring_len(db), expiring.count());
+    }
     let all = (0..2).flat_map(|db| keyspace.iter(db).map(move |record| (db, record)));
     all.map(|(db, it)| ((db, it.key().to_vec()), it.duplicate(it.key()))).collect()
 }

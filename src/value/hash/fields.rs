@@ -1,32 +1,28 @@
 //! The fields of a hash that is a table, and the order in which they expire. Used only by `hash`.
 
-use std::collections::BTreeSet;
-
-use crate::base::alloc::usable_size;
 use crate::base::hash::hash;
+use crate::data::deadlines::{Deadline, Deadlines};
 use crate::data::hashtable::{Lookup, Table, position_of};
 use crate::resp::Arg;
 use crate::value::Type;
 use crate::value::field::Field;
 use crate::value::frozen::{Batch, Freezable, Frozen, Outline};
 
-/// The approximate memory of a field in `order`, in bytes, without its name.
-const ORDER_BYTES: usize = 32;
-
 /// A table of fields, and the order in which they expire.
 ///
 /// Invariant: `order` contains exactly the fields that have an expiry, with this expiry.
 pub(super) struct Fields {
     pub(super) table: Table<Field>,
-    /// The memory of all fields in bytes, including their memory in `order`.
+    /// The memory of all fields in bytes.
     pub(super) bytes: usize,
-    order: BTreeSet<(i64, Box<[u8]>)>,
+    /// The hint is the part of the hash value that selects a bucket.
+    pub(super) order: Deadlines<u32>,
     frozen: Option<Box<Frozen>>,
 }
 
 impl Fields {
     pub(super) fn new() -> Self {
-        Fields { table: Table::new(), bytes: 0, order: BTreeSet::new(), frozen: None }
+        Fields { table: Table::new(), bytes: 0, order: Deadlines::default(), frozen: None }
     }
 
     /// Returns `None` if two fields have the same name. The fields must have no expiries.
@@ -36,7 +32,7 @@ impl Fields {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        self.table.heap_bytes() + self.bytes
+        self.table.heap_bytes() + self.order.heap_bytes() + self.bytes
     }
 
     #[inline]
@@ -47,7 +43,20 @@ impl Fields {
     /// Returns the earliest expiry. Returns `None` if no field has an expiry.
     #[inline]
     pub(super) fn next_expiry(&self) -> Option<i64> {
-        self.order.first().map(|(at_ms, _)| *at_ms)
+        self.order.get(0).map(|first| first.at_ms)
+    }
+
+    /// Returns the field at a rank of `order`.
+    pub(super) fn expiring(&self, rank: usize) -> &Field {
+        let deadline = self.order.get(rank).expect("the rank exists");
+        self.find(deadline, self.order.count_upto(deadline) - 1 - rank)
+    }
+
+    /// Returns a field with this deadline, after `skipped` others with the same deadline.
+    fn find(&self, Deadline { at_ms, hint }: Deadline<u32>, skipped: usize) -> &Field {
+        let due = self.table.bucket(hint).filter(|field| field.expire_at() == Some(at_ms));
+        let mut found = due.filter(|field| hash(field.field()) as u32 == hint);
+        found.nth(skipped).expect("each deadline has a field")
     }
 
     /// Sets a field. An existing expiry is removed, unless `keeps` is true. Returns whether the
@@ -68,9 +77,7 @@ impl Fields {
                 }
                 entry.set_value(value);
                 self.bytes += entry.heap_bytes();
-                if let Some(at_ms) = dropped {
-                    self.leave_order(at_ms, field);
-                }
+                self.order.change(hash as u32, dropped, None);
                 false
             }
             Lookup::Vacant(vacant) => {
@@ -96,63 +103,33 @@ impl Fields {
         self.bytes -= entry.heap_bytes();
         entry.set_expire(expire_at);
         self.bytes += entry.heap_bytes();
-        if let Some(at_ms) = old {
-            self.leave_order(at_ms, field);
-        }
-        if let Some(at_ms) = expire_at {
-            self.bytes += order_bytes(field);
-            self.order.insert((at_ms, field.into()));
-        }
+        self.order.change(hash as u32, old, expire_at);
         true
     }
 
     pub(super) fn remove(&mut self, field: &[u8]) -> bool {
-        let Some(removed) = self.take(field) else { return false };
-        if let Some(at_ms) = removed.expire_at() {
-            self.leave_order(at_ms, field);
-        }
-        true
-    }
-
-    /// Removes a field from the table, but not from `order`.
-    #[inline]
-    fn take(&mut self, field: &[u8]) -> Option<Field> {
         let hash = hash(field);
-        let removed = self.table.remove(hash, field)?;
+        let Some(removed) = self.table.remove(hash, field) else { return false };
         if let Some(frozen) = &mut self.frozen {
             frozen.before_removal(position_of(hash), (&removed).into());
         }
         self.bytes -= removed.heap_bytes();
-        Some(removed)
+        self.order.change(hash as u32, removed.expire_at(), None);
+        true
     }
 
-    pub(super) fn due_fields(&self, now_ms: i64, max: usize) -> Vec<Box<[u8]>> {
-        let due = self.order.iter().take_while(|(at_ms, _)| *at_ms < now_ms);
-        due.take(max).map(|(_, field)| field.to_vec().into()).collect()
+    /// Removes fields that expired before `now_ms`, but at most `max`. Returns their names.
+    pub(super) fn remove_due(&mut self, now_ms: i64, max: usize) -> Vec<Box<[u8]>> {
+        let due = self.order.count_due(now_ms).min(max);
+        let due: Vec<_> = (0..due).filter_map(|rank| self.order.get(rank)).collect();
+        due.iter().for_each(|deadline| self.table.prefetch_bucket(deadline.hint.into()));
+        let remove = |deadline| {
+            let name: Box<[u8]> = self.find(deadline, 0).field().into();
+            self.remove(&name);
+            name
+        };
+        due.into_iter().map(remove).collect()
     }
-
-    /// Removes fields that expired before `now_ms`, but at most `max`. Returns the number of
-    /// removed fields.
-    pub(super) fn remove_due(&mut self, now_ms: i64, max: usize) -> usize {
-        let mut removed = 0;
-        while removed < max && self.next_expiry().is_some_and(|at_ms| at_ms < now_ms) {
-            let Some((_, field)) = self.order.pop_first() else { break };
-            self.bytes -= order_bytes(&field);
-            self.take(&field);
-            removed += 1;
-        }
-        removed
-    }
-
-    fn leave_order(&mut self, at_ms: i64, field: &[u8]) {
-        if self.order.remove(&(at_ms, field.into())) {
-            self.bytes -= order_bytes(field);
-        }
-    }
-}
-
-fn order_bytes(field: &[u8]) -> usize {
-    ORDER_BYTES + usable_size(field.len())
 }
 
 impl Freezable for Fields {

@@ -2,13 +2,14 @@
 //! so most hashes have none. Expired fields stay if this server is not allowed to remove them, or
 //! if more fields expire at once than one lookup removes. Used by the commands.
 
-use super::Hash;
+use std::collections::HashSet;
+
+use super::{Field, Fields, Hash, Repr};
 use crate::base::rng::Rng;
 use crate::data::listpack::Element;
 
-/// The number of random tries to find an unexpired field. If all tries fail, the whole hash is
-/// searched.
-const TRIES_PER_PICK: usize = 100;
+/// A random try takes about as long as a walk over this many fields.
+const FIELDS_PER_TRY: usize = 8;
 
 /// A hash at a certain time.
 #[derive(Clone, Copy, Debug)]
@@ -33,12 +34,16 @@ impl<'a> Live<'a> {
 
     /// Returns the number of fields that are not expired.
     pub fn len(self) -> usize {
-        if self.clock.is_none() { self.hash.len() } else { self.iter().count() }
+        match (self.clock, self.hash.repr()) {
+            (None, _) => self.hash.len(),
+            (Some(now_ms), Repr::Table(fields)) => self.hash.len() - fields.order.count_due(now_ms),
+            (Some(_), Repr::Listpack(_) | Repr::Triplets(_)) => self.iter().count(),
+        }
     }
 
     /// Whether the hash is empty without its expired fields.
     pub fn is_empty(self) -> bool {
-        if self.clock.is_none() { self.hash.is_empty() } else { self.iter().next().is_none() }
+        if self.clock.is_none() { self.hash.is_empty() } else { self.len() == 0 }
     }
 
     /// Returns the value of a field. Returns `None` if the field is expired or does not exist.
@@ -93,32 +98,16 @@ impl<'a> Live<'a> {
         if self.clock.is_none() {
             return self.hash.pick(rng, count, visit);
         }
-        let mut all: Option<Vec<_>> = None;
-        for _ in 0..count {
-            let picked = if all.is_none() { self.try_pick(rng) } else { None };
-            if let Some((field, value)) = picked {
-                visit(field, value);
-                continue;
-            }
-            // Almost all fields are expired. So the few unexpired fields are collected.
-            let all = all.get_or_insert_with(|| self.iter().collect());
-            if all.is_empty() {
-                return;
-            }
-            let (field, value) = all[rng.below(all.len() as u64) as usize];
-            visit(field, value);
+        let len = self.len();
+        if let Some(fields) = self.table_for_tries(count) {
+            let picked = self.tries(fields, rng).take(count);
+            picked.for_each(|it| visit(Element::Bytes(it.field()), it.value().into()));
+        } else if len > 0 {
+            self.visit_at((0..count).map(|_| rng.below(len as u64) as usize), visit);
         }
     }
 
-    /// Chooses a random field that is not expired. Returns `None` after too many tries.
-    fn try_pick(self, rng: &mut Rng) -> Option<(Element<'a>, Element<'a>)> {
-        (0..TRIES_PER_PICK).find_map(|_| {
-            let mut found = None;
-            self.hash.pick(rng, 1, |field, value| found = Some((field, value)));
-            found.filter(|(field, _)| self.contains(field.bytes(&mut itoa::Buffer::new())))
-        })
-    }
-
+    /// Like [`Hash::sample`].
     pub fn sample(
         self,
         rng: &mut Rng,
@@ -128,8 +117,43 @@ impl<'a> Live<'a> {
         if self.clock.is_none() {
             return self.hash.sample(rng, count, visit);
         }
-        let all: Vec<_> = self.iter().collect();
-        for index in rng.distinct_below(all.len(), count) {
+        if let Some(fields) = self.table_for_tries(count) {
+            let mut seen = HashSet::with_capacity(count);
+            let new = self.tries(fields, rng).filter(|&it| seen.insert(std::ptr::from_ref(it)));
+            new.take(count).for_each(|it| visit(Element::Bytes(it.field()), it.value().into()));
+        } else {
+            self.visit_at(rng.distinct_below(self.len(), count), visit);
+        }
+    }
+
+    /// Returns the table, if [`Live::tries`] finds `count` fields faster than [`Live::visit_at`].
+    fn table_for_tries(self, count: usize) -> Option<&'a Fields> {
+        let Repr::Table(fields) = self.hash.repr() else { return None };
+        let len = self.len();
+        let needs_walk = fields.order.len() < self.stored();
+        (count < len / FIELDS_PER_TRY && (needs_walk || len > self.stored() / 2)).then_some(fields)
+    }
+
+    /// Draws unexpired fields without end. The table must have such a field.
+    fn tries(self, fields: &'a Fields, rng: &mut Rng) -> impl Iterator<Item = &'a Field> {
+        std::iter::from_fn(|| fields.table.random(rng))
+            .filter(move |it| self.admits(it.expire_at()))
+    }
+
+    /// Visits the unexpired fields with these indexes, which must be below [`Live::len`].
+    fn visit_at(
+        self,
+        indexes: impl IntoIterator<Item = usize>,
+        mut visit: impl FnMut(Element<'a>, Element<'a>),
+    ) {
+        if let Repr::Table(fields) = self.hash.repr()
+            && fields.order.len() == self.stored()
+        {
+            let found = indexes.into_iter().map(|index| fields.expiring(self.stored() - 1 - index));
+            return found.for_each(|it| visit(Element::Bytes(it.field()), it.value().into()));
+        }
+        let all: Vec<_> = self.iter().take(self.len()).collect();
+        for index in indexes {
             let (field, value) = all[index];
             visit(field, value);
         }

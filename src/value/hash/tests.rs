@@ -64,7 +64,7 @@ fn memory_equals_the_sum_of_the_parts() {
     for n in 0..10_000 {
         assert!(hash.remove(format!("field:{n:08}").as_bytes()));
     }
-    let empty = Big::<Extended>::heap_bytes();
+    let empty = TableBox::heap_bytes();
     assert_eq!((hash.heap_bytes(), hash.is_empty()), (empty, true));
     assert_eq!(Hash::new().free_effort(), 1);
 }
@@ -271,11 +271,10 @@ fn apply_expiry(hash: &mut Hash, model: &mut Expiries, op: ExpiryOp, limits: Lim
         }
         ExpiryOp::RemoveDue(now, max) => {
             let removed = hash.remove_due(now, max);
-            assert_eq!(removed, due(model, now).min(max));
-            let gone = |field: &Vec<u8>| !hash.contains(field);
-            let before = model.len();
-            model.retain(|field, (_, at)| !(at.is_some_and(|at| at < now) && gone(field)));
-            assert_eq!(before - model.len(), removed);
+            assert_eq!(removed.len(), due(model, now).min(max));
+            for field in removed {
+                assert!(model.remove(&*field).unwrap().1.unwrap() < now);
+            }
         }
         ExpiryOp::RemoveIfDue(field, now) => {
             let expiry = model.get(&field).and_then(|(_, expiry)| *expiry);
@@ -334,6 +333,59 @@ fn check_live(hash: &Hash, model: &Expiries, now: i64) {
         let alive = alive(*expiry);
         assert_eq!(live.get(field).map(|found| found.to_vec()), alive.then(|| value.clone()));
         assert_eq!((live.contains(field), live.expiry(field)), (alive, alive.then_some(*expiry)));
+    }
+}
+
+#[test]
+fn random_choices_among_expired_fields_are_fair() {
+    let mut rng = Rng::seeded(3);
+    for (stored, later) in [(50, Some(9)), (400, Some(9)), (50, None), (200, None)] {
+        let mut hash = numbered(stored);
+        for n in 0..stored {
+            let expiry = if n < 40 { [later, Some(5)][n % 2] } else { Some(4) };
+            hash.set_expiry(format!("field:{n:08}").as_bytes(), expiry);
+        }
+        for draw in [4, 20] {
+            let (live, mut counts) = (Live::new(&hash, 5), HashMap::new());
+            for _ in 0..2000 / draw {
+                let mut fields = Vec::new();
+                live.sample(&mut rng, draw, |field, _| fields.push(field.to_vec()));
+                assert_eq!(BTreeSet::from_iter(&fields).len(), draw);
+                live.pick(&mut rng, draw, |field, _| fields.push(field.to_vec()));
+                assert_eq!(fields.len(), 2 * draw);
+                fields.into_iter().for_each(|field| *counts.entry(field).or_insert(0) += 1);
+            }
+            // Each field is expected 100 times. The standard deviation is 10.
+            assert!(counts.iter().all(|(field, n)| live.contains(field) && (55..145).contains(n)));
+            assert_eq!(counts.len(), 40);
+        }
+    }
+}
+
+#[test]
+fn fields_with_equal_deadlines_are_told_apart() {
+    let (mut hash, mut model) = (numbered(0), Expiries::new());
+    for name in crate::base::hash::twins() {
+        apply_expiry(&mut hash, &mut model, ExpiryOp::Set(name.clone(), vec![]), LIMITS);
+        apply_expiry(&mut hash, &mut model, ExpiryOp::Expire(name, Some(9)), LIMITS);
+    }
+    let ops = [ExpiryOp::Set(vec![], vec![]), ExpiryOp::Expire(vec![], Some(1))];
+    for op in ops.into_iter().chain(vec![ExpiryOp::RemoveDue(10, 1); 3]) {
+        apply_expiry(&mut hash, &mut model, op, LIMITS);
+        check_live(&hash, &model, 5);
+    }
+}
+
+#[test]
+fn an_expiry_needs_little_memory() {
+    let mut small = Hash::new();
+    small.set(b"field:00000000", b"v", ROOMY);
+    for mut hash in [small, numbered(3), numbered(3000)] {
+        let before = hash.heap_bytes();
+        for n in 0..hash.len() {
+            assert!(hash.set_expiry(format!("field:{n:08}").as_bytes(), Some(1 << 41)));
+        }
+        assert!(hash.heap_bytes() - before <= 40 * hash.len(), "{hash:?}");
     }
 }
 

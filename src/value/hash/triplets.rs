@@ -143,18 +143,12 @@ impl Triplets {
         self.0.remove(field, STRIDE);
     }
 
-    pub(super) fn due_fields(&self, now_ms: i64, max: usize) -> Vec<Box<[u8]>> {
+    /// Removes fields that expired before `now_ms`, but at most `max`. Returns their names.
+    pub(super) fn remove_due(&mut self, now_ms: i64, max: usize) -> Vec<Box<[u8]>> {
         let due = self.iter().take_while(|&(_, _, expiry)| expiry.is_some_and(|at| at < now_ms));
-        due.take(max).map(|(field, _, _)| field.to_vec().into()).collect()
-    }
-
-    /// Removes fields that expired before `now_ms`, but at most `max`. Returns the number of
-    /// removed fields.
-    pub(super) fn remove_due(&mut self, now_ms: i64, max: usize) -> usize {
-        let due = self.iter().take_while(|&(_, _, expiry)| expiry.is_some_and(|at| at < now_ms));
-        let due = due.take(max).count();
+        let due: Vec<_> = due.take(max).map(|(field, _, _)| field.to_vec().into()).collect();
         if let Some(first) = self.0.first() {
-            self.0.remove(first, due * STRIDE);
+            self.0.remove(first, due.len() * STRIDE);
         }
         due
     }
