@@ -207,6 +207,11 @@ pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
 pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// A snapshot copies a value only if it has at most about this many elements.
 pub const COPIED_EFFORT_MAX: usize = 4096;
+/// Divides the two limits above for a value that a command is about to change.
+pub const COPIED_FOR_WRITE_DIVISOR: usize = 32;
+/// If frozen tables and lent values keep more bytes than this, the divisor above no longer applies.
+/// So writes wait for a slow disk, instead of doubling the memory.
+pub const SNAPSHOT_KEPT_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// About the most bytes that a snapshot copies in one step. Steps are small, because the loop can
 /// return to its clients only between two steps (`io/budget.rs`).
 pub const SNAPSHOT_STEP_BYTES: usize = 16 * 1024;

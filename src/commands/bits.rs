@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::computed::{self, Computed};
-use super::strings::{pad, string_bytes_max};
+use super::strings::string_bytes_max;
 use crate::base::numbers;
 use crate::data::bits::{self, FieldType, Operation, Overflow};
 use crate::dispatch::cursor::parse_i64;
@@ -14,7 +14,7 @@ use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Key, Keyspace};
 use crate::resp::{Args, Error};
-use crate::value::{NewValue, Type, Value, ValueRef};
+use crate::value::{NewValue, Text, Type, Value, ValueRef};
 
 // ---- shared by several commands
 
@@ -39,19 +39,19 @@ fn edit_string<R>(
     db: usize,
     key: &Key<'_>,
     len: usize,
-    change: impl FnOnce(&mut Vec<u8>, bool) -> R,
+    change: impl FnOnce(&mut Text, bool) -> R,
 ) -> Result<R, Error> {
     if let Some(record) = keyspace.lookup_write(db, key) {
-        let bytes = record.string_mut().ok_or(Error::WrongType)?;
+        let bytes = record.text_mut().ok_or(Error::WrongType)?;
         let grows = bytes.len() < len;
         if grows {
-            pad(bytes, len);
+            bytes.part_mut(len..len);
         }
         return Ok(change(bytes, grows));
     }
-    let mut bytes = vec![0; len];
+    let mut bytes = Text::from(vec![0; len]);
     let result = change(&mut bytes, true);
-    keyspace.insert(db, key, NewValue::Owned(Value::String(bytes.into())), None);
+    keyspace.insert(db, key, NewValue::Owned(Value::String(bytes)), None);
     Ok(result)
 }
 
@@ -78,9 +78,11 @@ pub(super) fn setbit(ctx: &mut Context<'_>) -> Result<(), Error> {
     };
     let (key, db) = (ctx.key(1), ctx.client.db);
     let (at, mask) = ((offset / 8) as usize, 0x80 >> (offset % 8));
-    let write = |bytes: &mut Vec<u8>, grew| {
+    let write = |bytes: &mut Text, grew| {
         let was_set = bytes[at] & mask != 0;
-        bytes[at] = if set { bytes[at] | mask } else { bytes[at] & !mask };
+        if was_set != set {
+            bytes.part_mut(at..at + 1)[0] ^= mask;
+        }
         (was_set, grew || was_set != set)
     };
     let (was_set, changes) = edit_string(&mut ctx.core.keyspace, db, &key, at + 1, write)?;
@@ -274,7 +276,7 @@ enum Action {
 
 impl Step {
     /// Runs the operation. Returns its reply, and whether the field has changed.
-    fn write(&self, bytes: &mut [u8]) -> (Option<i64>, bool) {
+    fn write(&self, bytes: &mut Text) -> (Option<i64>, bool) {
         let old = self.kind.read(bytes, self.offset);
         let (new, answers_old) = match self.action {
             Action::Get => return (Some(old), false),
@@ -282,7 +284,10 @@ impl Step {
             Action::Add(n) => (self.kind.fit_sum(old, n, self.overflow), false),
         };
         let Some(new) = new else { return (None, false) };
-        self.kind.write(bytes, self.offset, new);
+        // `FieldType::write` is fastest with 16 bytes.
+        let start = (self.offset / 8) as usize;
+        let end = bytes.len().min(start + size_of::<u128>());
+        self.kind.write(bytes.part_mut(start..end), self.offset % 8, new);
         (Some(if answers_old { old } else { new }), new != old)
     }
 }
@@ -383,7 +388,7 @@ fn read_fields(ctx: &mut Context<'_>, steps: &[Step]) -> Result<(), Error> {
 fn write_fields(ctx: &mut Context<'_>, steps: &[Step], len: usize) -> Result<(), Error> {
     let (key, db) = (ctx.key(1), ctx.client.db);
     let reply = &mut ctx.client.reply;
-    let write = |bytes: &mut Vec<u8>, grew: bool| {
+    let write = |bytes: &mut Text, grew: bool| {
         let mut changes = 0;
         reply.array(steps.len());
         for step in steps {

@@ -20,9 +20,9 @@ use crate::keyspace::{self, Free, Key};
 use crate::resp::{Error, Reply};
 use crate::value::{NewValue, Record, Type, Value, ValueRef};
 
-/// The maximum spare capacity of a string that grows. Shorter strings double their capacity (Redis:
-/// SDS_MAX_PREALLOC).
-const GROWTH_BYTES_MAX: usize = 1024 * 1024;
+/// GETRANGE shares a string with its reply only for at least this fraction of the string. A write
+/// would copy the whole string while the reply is unsent.
+const SHARED_FRACTION: usize = 8;
 
 // ---- shared by several commands
 
@@ -145,29 +145,6 @@ pub(super) fn string_bytes_max(ctx: &Context<'_>) -> usize {
 fn check_length(ctx: &Context<'_>, offset: usize, more: usize) -> Result<(), Error> {
     let fits = |total: &usize| *total <= string_bytes_max(ctx);
     offset.checked_add(more).filter(fits).map(|_| ()).ok_or(Error::StringTooLong)
-}
-
-/// Reserves memory for a string of `len` bytes, with spare capacity.
-fn reserve(bytes: &mut Vec<u8>, len: usize) {
-    if len > bytes.capacity() {
-        let spare = len.min(GROWTH_BYTES_MAX);
-        bytes.reserve_exact(len + spare - bytes.len());
-    }
-}
-
-/// Extends a string to `len` bytes with zeros.
-pub(super) fn pad(bytes: &mut Vec<u8>, len: usize) {
-    if len > bytes.capacity() && len > 2 * bytes.len() {
-        // For a long string, `vec!` gets memory that the kernel has already filled with zeros.
-        // Writing zeros here would take longer.
-        let mut longer = vec![0; len + len.min(GROWTH_BYTES_MAX)];
-        longer[..bytes.len()].copy_from_slice(bytes);
-        longer.truncate(len);
-        *bytes = longer;
-    } else {
-        reserve(bytes, len);
-        bytes.resize(len, 0);
-    }
 }
 
 // ---- GET and SET
@@ -573,9 +550,8 @@ pub(super) fn append(ctx: &mut Context<'_>) -> Result<(), Error> {
     let len = old_len.unwrap_or(0) + tail.len();
     if let Some(old_len) = old_len {
         check_length(ctx, old_len, tail.len())?;
-        if let Some(bytes) = ctx.core.keyspace.string_mut(db, &key) {
-            reserve(bytes, len);
-            bytes.extend_from_slice(tail);
+        if let Some(text) = ctx.core.keyspace.text_mut(db, &key) {
+            text.append(tail);
         }
     } else {
         let value = NewValue::from_arg(&ctx.args, 2);
@@ -611,11 +587,8 @@ pub(super) fn setrange(ctx: &mut Context<'_>) -> Result<(), Error> {
         bytes[offset..].copy_from_slice(part);
         let value = NewValue::Owned(Value::String(bytes.into()));
         ctx.core.keyspace.insert(db, &key, value, None);
-    } else if let Some(bytes) = ctx.core.keyspace.string_mut(db, &key) {
-        if bytes.len() < end {
-            pad(bytes, end);
-        }
-        bytes[offset..end].copy_from_slice(part);
+    } else if let Some(text) = ctx.core.keyspace.text_mut(db, &key) {
+        text.part_mut(offset..end).copy_from_slice(part);
     }
     changed(ctx, "setrange", &key);
     ctx.client.reply.int(end.max(old_len.unwrap_or(0)) as i64);
@@ -632,7 +605,7 @@ pub(super) fn getrange(ctx: &mut Context<'_>) -> Result<(), Error> {
         None => &[],
     };
     let part = part_of(text.len(), start, end);
-    if part.len() >= SHARED_STRING_BYTES_MIN {
+    if part.len() >= SHARED_STRING_BYTES_MIN.max(text.len() / SHARED_FRACTION) {
         reply_shared(ctx, &key, part);
     } else {
         ctx.client.reply.bulk(&text[part]);

@@ -346,6 +346,11 @@ impl<A: Thin, B: Thin> Slim<A, B> {
         Slim { word, owned: PhantomData }
     }
 
+    /// The address of the content, for prefetching.
+    pub fn address(&self) -> *const u8 {
+        self.word.as_ptr().cast()
+    }
+
     #[inline]
     fn is_a(&self) -> bool {
         // SAFETY: `word` points to an aligned and initialised `u32`, because both types are

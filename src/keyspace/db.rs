@@ -248,27 +248,28 @@ impl Db {
         self.table(slot).map_or(0, |table| table.scan(TableKind::Keys, cursor, visit))
     }
 
-    /// Prefetches the memory that the next calls of [`Db::visit_bucket`] read. Stops at the end of
-    /// a slot.
-    pub(super) fn prefetch_visits(&self, slots: Option<&SlotSet>, cursor: u64) {
-        if let Some((slot, position)) = self.place_of(Among::Stored(slots), cursor)
+    /// Prefetches the memory that the next calls of [`Db::relocate_bucket`] read. Stops at the end
+    /// of a slot.
+    pub(super) fn prefetch_visits(&self, cursor: u64) {
+        if let Some((slot, position)) = self.place_of(Among::Stored(None), cursor)
             && let Some(table) = self.table(slot)
         {
             table.prefetch_visits(position);
         }
     }
 
-    /// Visits a bucket like [`Db::scan_bucket`], in `slots` or in all slots, even if they are
-    /// hidden. `visit` may also set the marks of the records.
-    pub(super) fn visit_bucket(
+    /// Visits some buckets of one slot like [`Db::scan_bucket`], in `slots` or in all slots, even
+    /// if they are hidden. `visit` may also set the marks of the records.
+    pub(super) fn visit_buckets(
         &mut self,
         slots: Option<&SlotSet>,
         cursor: u64,
-        visit: impl FnMut(Marked<'_>),
+        visit: impl FnOnce(Vec<Marked<'_>>),
     ) -> u64 {
         let Some((slot, position)) = self.place_of(Among::Stored(slots), cursor) else { return 0 };
         let table = self.tables.get_mut(slot.index());
-        let next = table.map_or(0, |table| table.visit(position, visit));
+        let (records, next) = table.map(|table| table.records_at(position)).unwrap_or_default();
+        visit(records);
         self.cursor_of(Among::Stored(slots), slot, next)
     }
 

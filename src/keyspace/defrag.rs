@@ -128,7 +128,7 @@ impl Keyspace {
             return false;
         };
         if !defrag.in_expires {
-            db.prefetch_visits(None, defrag.cursor);
+            db.prefetch_visits(defrag.cursor);
         }
         for _ in 0..SCAN_BATCH {
             let of = if defrag.in_expires { TableKind::Expires } else { TableKind::Keys };

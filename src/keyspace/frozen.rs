@@ -4,14 +4,18 @@
 //!
 //! Invariant: a table is frozen exactly while it is in the queue.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use super::audit::Scope;
 use super::slot_table::Probe;
 use super::snapshot::{Head, with_label};
-use super::{Free, Key, Keyspace, Slot};
+use super::{Key, Keyspace, Slot};
 use crate::value::frozen::{Charge, Meter};
 use crate::value::{Value, ValueMut};
+
+/// A flush or a cancel visits all frozen tables at once. So only large tables may join a queue of
+/// this length.
+const LONG_QUEUE: usize = 8192;
 
 /// Where a frozen table is now.
 enum Home {
@@ -35,6 +39,12 @@ struct Queued {
 #[derive(Default)]
 pub(super) struct FrozenTables {
     queue: VecDeque<Queued>,
+    /// The number of tables that have left the queue. A table's *ticket* is this plus its index.
+    passed: usize,
+    /// The ticket for each [`Home::Key`].
+    tickets: BTreeMap<(usize, Box<[u8]>), usize>,
+    /// The ticket for [`Home::Moving`].
+    moving: Option<usize>,
     /// The meter of the running snapshot.
     pub(super) meter: Meter,
 }
@@ -44,36 +54,42 @@ impl FrozenTables {
         self.queue.is_empty()
     }
 
+    pub(super) fn is_long(&self) -> bool {
+        self.queue.len() >= LONG_QUEUE
+    }
+
     pub(super) fn push(&mut self, label: usize, head: Head) {
         let home = Home::Key(label, head.key.clone());
+        self.tickets.insert((label, head.key.clone()), self.passed + self.queue.len());
         self.queue.push_back(Queued { head: Some((label, head)), home });
     }
 
-    fn home_at(&mut self, label: usize, key: &[u8]) -> Option<&mut Home> {
-        let mut homes = self.queue.iter_mut().map(|table| &mut table.home);
-        homes.find(|home| matches!(home, Home::Key(at, name) if *at == label && **name == *key))
+    fn set_home(&mut self, ticket: usize, home: Home) {
+        self.queue[ticket - self.passed].home = home;
     }
 
     /// Takes over the frozen table of a key that is removed or overwritten, unless the table moves
     /// to another key. `take` takes the table out of its record.
     pub(super) fn adopt(&mut self, label: usize, key: &[u8], take: impl FnOnce() -> Value) {
-        let meter = self.meter.clone();
-        if let Some(home) = self.home_at(label, key) {
+        if let Some(ticket) = self.tickets.remove(&(label, key.into())) {
             let value = take();
-            *home = Home::Removed { _charge: meter.charge(value.heap_bytes()), value };
+            let _charge = self.meter.charge(value.heap_bytes());
+            self.set_home(ticket, Home::Removed { value, _charge });
         }
     }
 
     /// Notes that the frozen table of this key, if there is one, begins to move.
     pub(super) fn begin_move(&mut self, label: usize, key: &[u8]) {
-        if let Some(home) = self.home_at(label, key) {
-            *home = Home::Moving;
+        self.moving = self.tickets.remove(&(label, key.into()));
+        if let Some(ticket) = self.moving {
+            self.set_home(ticket, Home::Moving);
         }
     }
 
     pub(super) fn end_move(&mut self, label: usize, key: &[u8]) {
-        if let Some(table) = self.queue.iter_mut().find(|it| matches!(it.home, Home::Moving)) {
-            table.home = Home::Key(label, key.into());
+        if let Some(ticket) = self.moving.take() {
+            self.tickets.insert((label, key.into()), ticket);
+            self.set_home(ticket, Home::Key(label, key.into()));
         }
     }
 }
@@ -106,14 +122,21 @@ impl Keyspace {
         }
     }
 
+    /// Thaws the table that was taken from the front of the queue.
     fn thaw(&mut self, mut home: Home) {
         if let Some(frozen) = self.table_at(&mut home).and_then(ValueMut::thaw)
             && let bytes @ 1.. = frozen.heap_bytes()
         {
             self.effects.bin.discard_kept(frozen, bytes);
         }
-        if let Home::Removed { value, .. } = home {
-            self.effects.bin.discard_value(value, Free::Now);
+        self.snapshot.frozen.passed += 1;
+        match home {
+            Home::Key(label, key) => _ = self.snapshot.frozen.tickets.remove(&(label, key)),
+            Home::Moving => unreachable!("nothing else happens during a move"),
+            Home::Removed { value, .. } => {
+                let bytes = value.heap_bytes();
+                self.effects.bin.discard_kept(Box::new(value), bytes);
+            }
         }
     }
 

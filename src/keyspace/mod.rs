@@ -10,8 +10,8 @@
 //! The caller must check database indexes. An index out of range panics.
 //!
 //! `snapshot.rs` keeps the old state of a key before a command changes the key: a copy, shared
-//! nodes, or single elements (`frozen.rs`). `eviction.rs` chooses victims. `streams.rs` lists the
-//! streams that need a format of Redis 8.
+//! nodes, pages, or single elements (`frozen.rs`). `eviction.rs` chooses victims. `streams.rs`
+//! lists the streams that need a format of Redis 8.
 
 mod access;
 pub mod audit;
@@ -59,7 +59,7 @@ use crate::base::hash::hash;
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
 use crate::resp::Blob;
-use crate::value::{NewValue, Record, Type, Value};
+use crate::value::{NewValue, Record, Text, Type, Value};
 use access::Access;
 use db::Db;
 use defrag::Defrag;
@@ -616,10 +616,10 @@ impl Keyspace {
     /// Returns the bytes of a string for editing. The command must have looked up the key. The
     /// encoding becomes `raw`. Returns `None` if the key has no string. Reports the key as changed,
     /// like [`Keyspace::signal_modified`].
-    pub fn string_mut(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Vec<u8>> {
+    pub fn text_mut(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Text> {
         self.effects.touch(db, key.bytes, true);
         self.stamp_change(db, key);
-        self.lookup_again(db, key)?.string_mut()
+        self.lookup_again(db, key)?.text_mut()
     }
 
     /// Returns a shared reference to the bytes of a long string. The command must have looked up

@@ -17,9 +17,10 @@ use crate::base::alloc::Mover;
 use crate::base::hash::hash;
 use crate::base::rng::Rng;
 use crate::data::hashtable::{Entry, Found, Iter, Lookup, Stats, Table};
+use crate::data::prefetch::prefetch;
 use crate::resp::Blob;
 use crate::value::record::Mark;
-use crate::value::{NewValue, Record, Type, Value, ValueMut, ValueRef};
+use crate::value::{NewValue, Record, Text, Type, Value, ValueMut, ValueRef};
 
 impl Entry for Record {
     #[inline]
@@ -121,8 +122,8 @@ impl Counts {
         }
     }
 
-    /// Updates the lists of hashes and streams for a new or changed record. `old` is from before the
-    /// change. Never moves the record.
+    /// Updates the lists of hashes and streams for a new or changed record. `old` is from before
+    /// the change. Never moves the record.
     #[inline]
     fn note(&mut self, slot: Slot, hash: u64, old: Listing, record: &mut Record) {
         if old != Listing::None || is_listable(record) {
@@ -289,15 +290,19 @@ impl SlotTable {
         }
     }
 
-    /// Prefetches the memory that the next calls of [`SlotTable::visit`] read.
+    /// Prefetches the memory that the next calls of [`SlotTable::relocate`] read.
     pub(super) fn prefetch_visits(&self, cursor: u64) {
         self.keys.prefetch_scan(cursor);
     }
 
-    /// Visits one bucket of the keys. `visit` may set the marks. Returns the cursor of the next
-    /// bucket.
-    pub(super) fn visit(&mut self, cursor: u64, mut visit: impl FnMut(Marked<'_>)) -> u64 {
-        self.keys.scan_mut(cursor, |record| visit(Marked(record)))
+    /// Returns the prefetched records of some buckets, and the cursor of the next bucket.
+    pub(super) fn records_at(&mut self, cursor: u64) -> (Vec<Marked<'_>>, u64) {
+        let (records, next) = self.keys.scan_many_mut(cursor);
+        for record in &records {
+            prefetch(record.address());
+            prefetch(record.address().wrapping_add(63));
+        }
+        (records.into_iter().map(Marked).collect(), next)
     }
 
     /// Moves the memory of one bucket out of sparse pages. Passes each record to `visit`, together
@@ -414,6 +419,11 @@ impl Marked<'_> {
         self.0.set_mark(mark);
     }
 
+    /// Calls [`Snapshot::keep`], which never moves the record.
+    pub(super) fn keep(&mut self, snapshot: &mut Snapshot, label: usize) {
+        snapshot.keep(label, self.0, false);
+    }
+
     /// Moves some allocations of the value: see [`Record::relocate_value`].
     pub(super) fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         self.0.relocate_value(cursor, mover)
@@ -454,16 +464,16 @@ impl<'t> RecordMut<'t> {
     #[inline]
     pub(super) fn keep(&mut self) {
         if self.place.snapshot.is_active() {
-            self.keep_now();
+            self.keep_now(false);
         }
     }
 
     #[cold]
-    fn keep_now(&mut self) {
+    fn keep_now(&mut self, is_leaving: bool) {
         if !self.is_kept() {
             self.record.set_mark(self.place.snapshot.mark(self.place.slot));
             // This never moves the record, so its alias stays valid.
-            self.place.snapshot.keep(self.place.counts.label, self.record);
+            self.place.snapshot.keep(self.place.counts.label, self.record, is_leaving);
         }
     }
 
@@ -478,7 +488,7 @@ impl<'t> RecordMut<'t> {
 
     #[cold]
     fn give_up_now(&mut self) {
-        self.keep_now();
+        self.keep_now(true);
         if self.record.boxed_mut().is_some_and(ValueMut::is_frozen) {
             let (label, key) = (self.place.counts.label, self.record.key().to_vec());
             let old = Listing::of(self.record);
@@ -499,7 +509,7 @@ impl<'t> RecordMut<'t> {
 
     /// Whether a change would make the snapshot copy the record.
     pub(super) fn needs_copy(&self) -> bool {
-        !self.is_kept() && !self.place.snapshot.is_large(self.record)
+        !self.is_kept() && !self.place.snapshot.avoids_copy(self.record)
     }
 
     // ---- changes
@@ -516,12 +526,17 @@ impl<'t> RecordMut<'t> {
 
     /// Returns the bytes of the string for editing. The encoding becomes `raw`. Returns `None` for
     /// other types.
-    pub fn string_mut(mut self) -> Option<&'t mut Vec<u8>> {
+    pub fn text_mut(mut self) -> Option<&'t mut Text> {
         self.keep();
         if !self.record.is_boxed() {
-            self.edit(|record| record.string_mut().is_some());
+            self.edit(|record| record.text_mut().is_some());
         }
-        self.record.string_mut()
+        self.record.text_mut()
+    }
+
+    /// Like [`RecordMut::text_mut`], for a change of the whole string: see [`Text::edit`].
+    pub fn string_mut(self) -> Option<&'t mut Vec<u8>> {
+        self.text_mut().map(Text::edit)
     }
 
     /// Shares the bytes of a string that has its own allocation.

@@ -8,12 +8,14 @@
 //!
 //! Small values are copied. A large value is not: a write to it never waits, and saves only the
 //! part that it changes.
-//! - A large string, list or stream is *lent*. The recorder gets a second record that shares the
-//!   memory, and its thread reads that record. A write copies the string, or the node, that it
-//!   changes.
+//! - A large string, list or stream is *lent*. The recorder's thread reads the same memory. A write
+//!   copies the page of the string (`value/loan.rs`), or the node, that it changes.
 //! - A large hash, set or sorted set is *frozen* (`frozen.rs`), and later steps read it. A write
 //!   keeps the old state of the element that it changes. Sharing would not do here: scattered
 //!   writes would soon copy all buckets.
+//!
+//! The walk copies a value of medium size, because that is the least work in total. A write treats
+//! it as large, because a client waits.
 //!
 //! A snapshot of some slots visits only their tables. Their records get the next mark, and a second
 //! walk gives them the current mark again. So the cost does not depend on the other slots.
@@ -32,7 +34,10 @@ use super::{Key, Keyspace, Slot, SlotSet};
 use crate::data::hashtable::SCAN_BATCH;
 use crate::value::Record;
 use crate::value::frozen::{Batch, Meter, Outline};
-use crate::value::record::Mark;
+use crate::value::record::{Lent, Mark};
+
+/// A step visits further buckets or slots only until it has met this many records.
+const STEP_RECORDS: usize = 64;
 
 /// Which access data a snapshot contains. It depends on maxmemory-policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -66,6 +71,15 @@ pub enum Room {
     None,
 }
 
+/// Decides whether a value that could be lent or frozen is copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Size {
+    Small,
+    /// The walk copies the value, but a write does not.
+    Medium,
+    Large,
+}
+
 /// The record of a frozen table, without its elements.
 #[derive(Clone, Debug)]
 pub struct Head {
@@ -79,8 +93,7 @@ pub struct Head {
 pub trait Recorder: Send {
     fn copy(&mut self, db: usize, record: &Record, used: Used);
 
-    /// Takes a lent value: a second record that shares the memory of the value.
-    fn borrow(&mut self, db: usize, lent: Record, used: Used);
+    fn borrow(&mut self, db: usize, lent: Lent, used: Used);
 
     /// Begins a frozen table. Until its last batch, other records may come, but no other table.
     fn begin_table(&mut self, db: usize, head: Head);
@@ -101,11 +114,10 @@ pub trait Recorder: Send {
     /// count.
     fn has_room_for_batch(&self) -> bool;
 
-    /// Counts the memory that frozen tables keep for the recorder.
+    /// Counts the memory that frozen tables and lent values keep for the recorder.
     fn meter(&self) -> Meter;
 
-    /// Whether a value is too large to copy.
-    fn is_large(&self, record: &Record) -> bool;
+    fn size(&self, record: &Record) -> Size;
 
     /// Notes that all records were sent.
     fn end(&mut self);
@@ -232,93 +244,86 @@ impl Snapshot {
         recorder.is_some_and(|recorder| recorder.room() == Room::None)
     }
 
-    /// Whether a record would be lent or frozen instead of copied.
-    pub(super) fn is_large(&self, record: &Record) -> bool {
+    /// Whether a write would lend or freeze a record instead of copying it.
+    pub(super) fn avoids_copy(&self, record: &Record) -> bool {
         let recorder = self.walk.as_ref().and_then(|walk| walk.recorder.as_ref());
-        record.can_avoid_copy() && recorder.is_some_and(|recorder| recorder.is_large(record))
+        record.can_avoid_copy()
+            && recorder.is_some_and(|recorder| match recorder.size(record) {
+                Size::Small => false,
+                Size::Medium => !self.frozen.is_long(),
+                Size::Large => true,
+            })
     }
 
     pub(super) fn recorder(&mut self) -> Option<&mut Box<dyn Recorder>> {
         self.walk.as_mut()?.recorder.as_mut()
     }
 
-    /// Copies, lends or freezes a record. `label` is the label of its database. Never moves the
-    /// record.
-    pub(super) fn keep(&mut self, label: usize, record: &mut Record) {
-        let is_large = self.is_large(record);
+    /// Copies, lends or freezes a record. `label` is the label of its database. `is_leaving` is
+    /// true if the value is replaced or removed next. Never moves the record.
+    pub(super) fn keep(&mut self, label: usize, record: &mut Record, is_leaving: bool) {
+        let avoids_copy = self.avoids_copy(record);
         let Some(Walk { recorder: Some(recorder), access_reader, .. }) = &mut self.walk else {
             return;
         };
         let used = access_reader.used(record);
-        if !is_large {
+        if !avoids_copy {
             recorder.copy(label, record, used);
-        } else if let Some(lent) = record.share() {
+        } else if let Some(lent) = record.lend(&self.frozen.meter, is_leaving) {
             recorder.borrow(label, lent, used);
         } else {
             let outline = record.boxed_mut().and_then(|value| value.freeze(&self.frozen.meter));
-            let outline = outline.expect("a large value can be shared or frozen");
+            let outline = outline.expect("a large value can be lent or frozen");
             let (key, expire_at) = (record.key().into(), record.expire_at());
             self.frozen.push(label, Head { key, expire_at, used, outline });
         }
     }
 
-    /// Copies a small record to the recorder, unless the snapshot has it already.
-    #[inline]
-    fn visit(&mut self, record: &mut Marked<'_>) -> Visited {
-        let Some(walk) = &mut self.walk else { return Visited::Done };
-        if record.mark() == walk.mark {
-            return Visited::Done;
+    /// Gives the recorder the records that it lacks. Returns false if some are left for the next
+    /// step. Each pass prefetches for the next one, so that the cache misses overlap.
+    fn visit(&mut self, mut records: Vec<Marked<'_>>) -> bool {
+        let Some(walk) = &mut self.walk else { return true };
+        let (mark, label) = (walk.mark, walk.db);
+        records.retain(|record| record.mark() != mark);
+        let Some(recorder) = &mut walk.recorder else {
+            records.iter_mut().for_each(|record| record.set_mark(mark));
+            return true;
+        };
+        records.iter().for_each(|record| record.prefetch_value());
+        let (mut count, len) = (0, records.len());
+        while count < len && walk.left > 0 {
+            walk.left = walk.left.saturating_sub(records[count].prefetch_rest());
+            count += 1;
         }
-        if let Some(recorder) = &mut walk.recorder {
-            if walk.left == 0 {
-                return Visited::Left;
+        for (index, record) in records[..count].iter_mut().enumerate() {
+            record.set_mark(mark);
+            if record.can_avoid_copy() && recorder.size(record) == Size::Large {
+                walk.left = 0;
+                record.keep(self, label);
+                return index + 1 == len;
             }
-            if record.can_avoid_copy() && recorder.is_large(record) {
-                return Visited::Large;
-            }
-            recorder.copy(walk.db, record, walk.access_reader.used(record));
-            walk.left = walk.left.saturating_sub(record.heap_bytes());
+            recorder.copy(label, record, walk.access_reader.used(record));
         }
-        record.set_mark(walk.mark);
-        Visited::Done
+        count == len
     }
 
     /// Visits some buckets of the current database.
-    fn walk_in(&mut self, db: &mut Db, cluster: bool) {
-        let Some(Walk { slots, cursor, .. }) = &self.walk else { return };
-        let slots = slots.clone();
-        db.prefetch_visits(slots.as_deref(), *cursor);
+    fn walk_in(&mut self, db: &mut Db) {
+        let Some(walk) = &self.walk else { return };
+        let (slots, mut cursor, mut met) = (walk.slots.clone(), walk.cursor, 0);
         for _ in 0..SCAN_BATCH {
-            if !self.walk_bucket(db, slots.as_deref(), cluster) {
+            let mut has_all = true;
+            cursor = db.visit_buckets(slots.as_deref(), cursor, |records| {
+                met += records.len();
+                has_all = self.visit(records);
+            });
+            let (Some(walk), true) = (&mut self.walk, has_all) else { return };
+            walk.cursor = cursor;
+            walk.db += usize::from(cursor == 0);
+            if cursor == 0 || walk.left == 0 || met >= STEP_RECORDS {
                 return;
             }
         }
-    }
-
-    /// Copies the small records of the next bucket, then keeps the large ones. Returns false after
-    /// the last bucket, or if this step has copied enough.
-    fn walk_bucket(&mut self, db: &mut Db, slots: Option<&SlotSet>, cluster: bool) -> bool {
-        let Some(cursor) = self.walk.as_ref().map(|walk| walk.cursor) else { return false };
-        let (mut large, mut is_left) = (Vec::new(), false);
-        let next = db.visit_bucket(slots, cursor, |mut record| match self.visit(&mut record) {
-            Visited::Done => {}
-            Visited::Large => large.push(record.key().to_vec()),
-            Visited::Left => is_left = true,
-        });
-        for bytes in large {
-            // `RecordMut::keep` finds that the value is large, and lends or freezes it. With the
-            // time `i64::MIN`, no key counts as expired.
-            if let Probe::Live(mut record) = db.probe(&Key::new(&bytes, cluster), i64::MIN, self) {
-                record.keep();
-            }
-        }
-        if let Some(walk) = &mut self.walk
-            && !is_left
-        {
-            walk.cursor = next;
-            walk.db += usize::from(next == 0);
-        }
-        next != 0 && !is_left && self.frozen.is_empty()
     }
 
     /// Whether removed tables may contain records that the snapshot does not have. `label` is the
@@ -357,16 +362,6 @@ impl Snapshot {
             }
         }
     }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Visited {
-    /// The snapshot has the record.
-    Done,
-    /// The record must be lent or frozen.
-    Large,
-    /// The record is left for the next step, because this step has copied enough.
-    Left,
 }
 
 /// Finds the database that had the number `label` when the snapshot began. Only SWAPDB changes
@@ -448,7 +443,7 @@ impl Keyspace {
     /// hash table buckets. Stops early after about `bytes` bytes. Frozen tables come first, because
     /// each write makes them keep more.
     pub fn snapshot_step(&mut self, bytes: usize) -> Step {
-        let Keyspace { dbs, snapshot, cluster, .. } = self;
+        let Keyspace { dbs, snapshot, .. } = self;
         let Some(walk) = &mut snapshot.walk else { return Step::Done };
         let has_room = |recorder: &dyn Recorder| match snapshot.frozen.is_empty() {
             true => recorder.room() == Room::Free,
@@ -461,7 +456,7 @@ impl Keyspace {
         if !snapshot.frozen.is_empty() {
             self.read_frozen_table(bytes);
         } else if let Some(db) = with_label(dbs, walk.db) {
-            snapshot.walk_in(db, *cluster);
+            snapshot.walk_in(db);
         } else {
             snapshot.end_walk();
         }

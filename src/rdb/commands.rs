@@ -5,12 +5,14 @@ use crate::base::numbers::write_double;
 use crate::data::listpack::Element;
 use crate::keyspace::snapshot::Head;
 use crate::rdb::Output;
+use crate::rdb::string::Long;
 use crate::resp::write_command;
 use crate::value::frozen::{Batch, Item};
 use crate::value::hash::Entry;
 use crate::value::list::Direction;
+use crate::value::record::View;
 use crate::value::stream::{Group, Id, Idempotency, Log, Pending, Window};
-use crate::value::{Record, Stream, ValueRef};
+use crate::value::{Stream, ValueRef};
 
 /// The maximum number of elements in one command (Redis: AOF_REWRITE_ITEMS_PER_CMD).
 const ITEMS_PER_COMMAND: usize = 64;
@@ -34,8 +36,20 @@ pub fn write_select(out: &mut Vec<u8>, db: usize) {
 }
 
 /// Appends the commands that create a key.
-pub fn write_record(out: &mut impl Output, record: &Record) {
+pub fn write_record(out: &mut impl Output, record: View<'_>) {
     Base { out }.record(record);
+}
+
+/// Appends the commands that create a key with a lent string.
+pub(super) fn write_string(
+    out: &mut impl Output,
+    key: &[u8],
+    text: &impl Long,
+    expire_at: Option<i64>,
+) {
+    let mut base = Base { out };
+    base.string(key, text);
+    base.expiry(key, expire_at);
 }
 
 /// Appends the commands that add some elements of a frozen table to its key.
@@ -53,9 +67,9 @@ impl<O: Output> Base<'_, O> {
         self.out.end_element();
     }
 
-    fn record(&mut self, record: &Record) {
-        let key = record.key();
-        match record.value() {
+    fn record(&mut self, record: View<'_>) {
+        let key = record.key;
+        match record.value {
             ValueRef::Int(number) => self.command(&[b"SET", key, number.to_string().as_bytes()]),
             ValueRef::String(bytes) => self.string(key, bytes),
             ValueRef::List(list) => {
@@ -73,7 +87,7 @@ impl<O: Output> Base<'_, O> {
             ValueRef::Hash(hash) => self.hash(key, || hash.entries()),
             ValueRef::Stream(stream) => self.stream(key, stream),
         }
-        self.expiry(key, record.expire_at());
+        self.expiry(key, record.expire_at);
     }
 
     fn batch(&mut self, head: &Head, batch: &Batch) {
@@ -125,13 +139,14 @@ impl<O: Output> Base<'_, O> {
         items.end(self);
     }
 
-    fn string(&mut self, key: &[u8], bytes: &[u8]) {
-        if bytes.len() <= BYTES_PER_COMMAND {
-            return self.command(&[b"SET", key, bytes]);
+    fn string(&mut self, key: &[u8], text: &(impl Long + ?Sized)) {
+        let mut buffer = Vec::new();
+        if text.size() <= BYTES_PER_COMMAND {
+            return self.command(&[b"SET", key, text.part(0..text.size(), &mut buffer)]);
         }
         // The last part comes first, so that the string never grows by a copy.
-        for (index, part) in bytes.chunks(BYTES_PER_COMMAND).enumerate().rev() {
-            let offset = (index * BYTES_PER_COMMAND).to_string();
+        for range in text.ranges(BYTES_PER_COMMAND).rev() {
+            let (offset, part) = (range.start.to_string(), text.part(range, &mut buffer));
             self.command(&[b"SETRANGE", key, offset.as_bytes(), part]);
         }
     }

@@ -2,6 +2,7 @@
 //! compressed string. The choice is the same as Redis's.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use super::length::{self, Length};
 use super::{Corrupt, Output, ReadLimits, Source, WriteOptions};
@@ -9,6 +10,7 @@ use crate::base::limits::SHARED_STRING_BYTES_MIN;
 use crate::base::{lzf, numbers};
 use crate::data::listpack::{Element, Listpack};
 use crate::resp::Blob;
+use crate::value::loan::Borrower;
 
 /// The numbers of the special encodings (Redis: RDB_ENC_INT8 and following).
 const INT8: u8 = 0;
@@ -27,6 +29,39 @@ const CHUNK_BYTES: usize = 1024 * 1024;
 const LOST_BYTES_MAX: usize = 256 * 1024;
 /// The number of bytes that compression must save.
 const SAVED_BYTES_MIN: usize = 4;
+
+/// A string that is written in parts.
+pub(super) trait Long {
+    fn size(&self) -> usize;
+
+    /// Returns some bytes of the string. They may be a copy in `buffer`.
+    fn part<'a>(&'a self, range: Range<usize>, buffer: &'a mut Vec<u8>) -> &'a [u8];
+
+    /// Divides the string into ranges of at most `bytes` bytes.
+    fn ranges(&self, bytes: usize) -> impl DoubleEndedIterator<Item = Range<usize>> {
+        (0..self.size()).step_by(bytes).map(move |start| start..self.size().min(start + bytes))
+    }
+}
+
+impl Long for [u8] {
+    fn size(&self) -> usize {
+        self.len()
+    }
+
+    fn part<'a>(&'a self, range: Range<usize>, _: &'a mut Vec<u8>) -> &'a [u8] {
+        &self[range]
+    }
+}
+
+impl Long for Borrower {
+    fn size(&self) -> usize {
+        Borrower::size(self)
+    }
+
+    fn part<'a>(&'a self, range: Range<usize>, buffer: &'a mut Vec<u8>) -> &'a [u8] {
+        self.read(range, buffer)
+    }
+}
 
 /// A string that was read. It is borrowed if the source keeps the bytes.
 #[derive(Clone, Debug, PartialEq)]
@@ -172,9 +207,14 @@ fn write_compressed(out: &mut Vec<u8>, text: &[u8]) -> bool {
 /// Compresses a long string in chunks, so the whole result is never in memory. Passes each
 /// compressed chunk to `take`. Returns their total length, or `None` if compression does not save
 /// enough.
-pub(super) fn compress_in_chunks(text: &[u8], mut take: impl FnMut(&[u8])) -> Option<usize> {
+pub(super) fn compress_in_chunks(
+    text: &(impl Long + ?Sized),
+    mut take: impl FnMut(&[u8]),
+) -> Option<usize> {
     let (mut packed, mut total, mut done) = (Vec::new(), 0, 0);
-    for chunk in text.chunks(CHUNK_BYTES) {
+    let mut buffer = Vec::new();
+    for range in text.ranges(CHUNK_BYTES) {
+        let chunk = text.part(range, &mut buffer);
         packed.clear();
         // Without a maximum, compression always succeeds.
         lzf::compress(chunk, &mut packed, usize::MAX);
@@ -185,21 +225,25 @@ pub(super) fn compress_in_chunks(text: &[u8], mut take: impl FnMut(&[u8])) -> Op
         }
         take(&packed);
     }
-    (total + SAVED_BYTES_MIN <= text.len()).then_some(total)
+    (total + SAVED_BYTES_MIN <= text.size()).then_some(total)
 }
 
 /// Appends the header of a long string. Returns true if the caller must append the result of
 /// [`compress_in_chunks`], and false if the caller must append the string itself. The header needs
 /// the compressed length, so compression runs twice: here to measure, then in the caller to write.
-pub(super) fn write_long_header(out: &mut Vec<u8>, text: &[u8], options: WriteOptions) -> bool {
+pub(super) fn write_long_header(
+    out: &mut Vec<u8>,
+    text: &(impl Long + ?Sized),
+    options: WriteOptions,
+) -> bool {
     let packed_bytes = if options.compress { compress_in_chunks(text, |_| ()) } else { None };
     match packed_bytes {
         Some(bytes) => {
-            write_packed_header(out, bytes, text.len());
+            write_packed_header(out, bytes, text.size());
             true
         }
         None => {
-            length::write(out, text.len() as u64);
+            length::write(out, text.size() as u64);
             false
         }
     }
@@ -354,8 +398,8 @@ mod tests {
         for text in texts {
             for compress in [true, false] {
                 let mut out = Vec::new();
-                match write_long_header(&mut out, &text, WriteOptions { compress }) {
-                    true => _ = compress_in_chunks(&text, |chunk| out.extend_from_slice(chunk)),
+                match write_long_header(&mut out, &text[..], WriteOptions { compress }) {
+                    true => _ = compress_in_chunks(&text[..], |chunk| out.extend_from_slice(chunk)),
                     false => out.extend_from_slice(&text),
                 }
                 assert_eq!(out.len() < CHUNK_BYTES, compress && text[0] == 7);

@@ -264,6 +264,45 @@ fn frozen_tables_have_the_encodings_of_copied_tables() {
 }
 
 #[test]
+fn a_write_copies_no_value_of_medium_size() {
+    let mut keyspace = keyspace(&Keys::new());
+    let mut members = Set::new();
+    (0..200).for_each(|n| _ = members.add(format!("m{n}").as_bytes(), set::Limits::DEFAULT));
+    let [small, medium] = [1000, 20_000].map(|len| Value::String(vec![1; len].into()));
+    for (value, is_copied) in [(small, true), (medium, false), (Value::Set(members), false)] {
+        let (key, (sender, _parts)) = (keyspace.key(b"k"), channel());
+        keyspace.cancel_snapshot();
+        keyspace.insert(0, &key, NewValue::Owned(value), None);
+        let collector = Collector::begin(&keyspace, &options(), sender);
+        keyspace.begin_snapshot(Box::new(collector), Accesses::None);
+        assert_eq!(keyspace.write_needs_copy(0, &key), is_copied);
+    }
+}
+
+#[test]
+fn writes_to_a_lent_string_do_not_reach_the_file() {
+    for len in [600_000, crate::base::limits::SNAPSHOT_PACKED_BYTES_MAX + 10] {
+        let keys = Keys::from([((0, b"k".to_vec()), (b"0123456".repeat(len / 7), Some(1 << 40)))]);
+        for form in [options().form, Form::Commands { stamp_s: None }] {
+            let options = FileOptions { form, compress: false, ..options() };
+            let (mut keyspace, (sender, parts)) = (keyspace(&keys), channel());
+            let expected = written(&mut keyspace, &options, Accesses::None);
+            let collector = Collector::begin(&keyspace, &options, sender);
+            keyspace.begin_snapshot(Box::new(collector), Accesses::None);
+            let text = keyspace.text_mut(0, &keyspace.key(b"k")).unwrap();
+            [0, len / 2, len - 20].into_iter().for_each(|at| text.part_mut(at..at + 5000).fill(1));
+            while keyspace.snapshot_step(1000) == Step::More {}
+            let mut writer = FileWriter::new(Vec::new(), &options);
+            parts.into_iter().for_each(|part| _ = writer.write(part).unwrap());
+            assert!(writer.into_inner() == expected);
+            if matches!(form, Form::Rdb { .. }) {
+                assert!(read(&expected[..], true).unwrap().keys == keys);
+            }
+        }
+    }
+}
+
+#[test]
 fn an_empty_node_has_a_file_too() {
     let file = written(&mut Keyspace::new(16, false), &options(), Accesses::None);
     let contents = read(&file[..], true).unwrap();

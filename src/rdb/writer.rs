@@ -3,13 +3,15 @@
 //!
 //! Two threads share the work. On the keyspace's thread, a [`Collector`] receives records and sends
 //! [`Part`]s of the file. On another thread, a [`FileWriter`] writes them. It compresses strings,
-//! encodes large values and computes the checksum. Neither reads a clock or writes to the server
-//! log.
+//! encodes flat records and large values, and computes the checksum. Neither reads a clock or
+//! writes to the server log.
 
 use std::io::{self, Write};
+use std::ops::Range;
 
 use super::commands;
 use super::output::Output;
+use super::string::Long;
 use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
     Dialect, VERSION, VERSION_FIELD_EXPIRY, VERSION_OLDER, VERSION_VALKEY, WriteOptions, length,
@@ -17,13 +19,15 @@ use super::{
 };
 use crate::base::crc64::Digest;
 use crate::base::limits::{
-    COPIED_BYTES_MAX, COPIED_EFFORT_MAX, RDB_PIECE_BYTES, SNAPSHOT_PACKED_BYTES_MAX,
+    COPIED_BYTES_MAX, COPIED_EFFORT_MAX, COPIED_FOR_WRITE_DIVISOR, RDB_PIECE_BYTES,
+    SNAPSHOT_KEPT_BYTES_MAX, SNAPSHOT_PACKED_BYTES_MAX,
 };
 use crate::keyspace::Keyspace;
-use crate::keyspace::snapshot::{Head, Recorder, Remains, Room, Used};
+use crate::keyspace::snapshot::{Head, Recorder, Remains, Room, Size, Used};
 use crate::log::Position;
-use crate::value::Record;
 use crate::value::frozen::{Batch, Charge, Meter};
+use crate::value::record::{Lent, View};
+use crate::value::{Record, ValueRef};
 
 /// The name of the information that only this program writes: its own version.
 pub const OWN_VERSION_FIELD: &str = "redis-rust-ver";
@@ -70,21 +74,40 @@ pub struct FileOptions {
     pub divisor: usize,
 }
 
-/// Encoded bytes. Long strings in them still have to be compressed.
+/// Some records. All bytes are encoded, except those in `raw`.
 #[derive(Debug, Default)]
 pub struct Piece {
     bytes: Vec<u8>,
-    /// The places of the long strings. Their lengths are not written yet.
-    texts: Vec<Text>,
+    raw: Vec<(Range<usize>, Raw)>,
+    uses: Vec<Used>,
     /// The number of keys that end in this piece.
     keys: u64,
 }
 
-/// The place of a string in a piece.
+/// Bytes of a piece that the [`FileWriter`] encodes.
 #[derive(Clone, Copy, Debug)]
-struct Text {
-    at: u32,
-    len: u32,
+enum Raw {
+    /// A long string without its length. It may be compressed.
+    Text,
+    /// Results of [`Record::flat`]. Each has an element in `Piece::uses`, unless that list is
+    /// empty.
+    Records,
+}
+
+impl Piece {
+    #[inline]
+    fn push_flat(&mut self, record: &[u8], used: Used) {
+        let place = self.bytes.len()..self.bytes.len() + record.len();
+        match self.raw.last_mut() {
+            Some((last, Raw::Records)) if last.end == place.start => last.end = place.end,
+            _ => self.raw.push((place, Raw::Records)),
+        }
+        self.bytes.extend_from_slice(record);
+        // In one snapshot, either all records have access data, or none.
+        if !matches!(used, Used::None) {
+            self.uses.push(used);
+        }
+    }
 }
 
 /// A part of a file. Parts are sent in the order of the file.
@@ -92,7 +115,7 @@ pub enum Part {
     /// Encoded records.
     Piece(Piece),
     /// A record that shares a large value with the keyspace.
-    Lent(Record, Used),
+    Lent(Lent, Used),
     /// The beginning of a frozen table. No other part comes before the last batch of this table.
     Head(Head),
     Batch(Batch),
@@ -108,7 +131,9 @@ impl Part {
     pub fn weight(&self) -> usize {
         match self {
             Part::Piece(piece) => {
-                piece.bytes.capacity() + piece.texts.capacity() * size_of::<Text>()
+                piece.bytes.capacity()
+                    + piece.raw.capacity() * size_of::<(Range<usize>, Raw)>()
+                    + piece.uses.capacity() * size_of::<Used>()
             }
             Part::Batch(batch) => batch.heap_bytes(),
             Part::Lent(..) | Part::Head(_) | Part::Tables(_) | Part::End => 0,
@@ -181,27 +206,43 @@ impl<P: Parts> Collector<P> {
         collector
     }
 
+    #[inline]
     fn choose(&mut self, db: usize) {
         if self.db != Some(db) {
-            self.db = Some(db);
-            let out = &mut self.piece.bytes;
-            match self.form {
-                Form::Rdb { .. } => {
-                    out.push(opcode::SELECT_DB);
-                    length::write(out, db as u64);
-                }
-                Form::Commands { .. } => commands::write_select(out, db),
+            self.select(db);
+        }
+    }
+
+    #[cold]
+    fn select(&mut self, db: usize) {
+        self.db = Some(db);
+        let out = &mut self.piece.bytes;
+        match self.form {
+            Form::Rdb { .. } => {
+                out.push(opcode::SELECT_DB);
+                length::write(out, db as u64);
             }
+            Form::Commands { .. } => commands::write_select(out, db),
         }
     }
 
     fn ship(&mut self) {
-        let room = self.piece.bytes.capacity().min(2 * RDB_PIECE_BYTES);
-        let bytes = Vec::with_capacity(room);
-        let piece = std::mem::replace(&mut self.piece, Piece { bytes, ..Piece::default() });
-        if !piece.bytes.is_empty() {
-            self.send(Part::Piece(piece));
+        let Piece { bytes, raw, uses, .. } = &self.piece;
+        if bytes.is_empty() {
+            return;
         }
+        let next = Piece {
+            bytes: Vec::with_capacity(bytes.capacity().min(2 * RDB_PIECE_BYTES)),
+            raw: Vec::with_capacity(raw.len().next_power_of_two()),
+            uses: Vec::with_capacity(uses.len().next_power_of_two()),
+            keys: 0,
+        };
+        let mut piece = std::mem::replace(&mut self.piece, next);
+        // The short pieces between lent values must not use up the room for unwritten bytes.
+        if piece.bytes.len() < RDB_PIECE_BYTES / 2 {
+            piece.bytes.shrink_to_fit();
+        }
+        self.send(Part::Piece(piece));
     }
 
     fn send(&mut self, part: Part) {
@@ -223,13 +264,12 @@ impl<P: Parts> Output for Collector<P> {
 
     #[inline]
     fn text(&mut self, text: &[u8]) {
-        let Piece { bytes, texts, .. } = &mut self.piece;
-        match (u32::try_from(bytes.len()), u32::try_from(text.len())) {
-            (Ok(at), Ok(len)) if self.compress => {
-                texts.push(Text { at, len });
-                bytes.extend_from_slice(text);
-            }
-            _ => string::write_plain(bytes, text),
+        let Piece { bytes, raw, .. } = &mut self.piece;
+        if self.compress {
+            raw.push((bytes.len()..bytes.len() + text.len(), Raw::Text));
+            bytes.extend_from_slice(text);
+        } else {
+            string::write_plain(bytes, text);
         }
     }
 }
@@ -237,14 +277,17 @@ impl<P: Parts> Output for Collector<P> {
 impl<P: Parts> Recorder for Collector<P> {
     fn copy(&mut self, db: usize, record: &Record, used: Used) {
         self.choose(db);
-        write_record(self, self.form, record, used);
+        match record.flat() {
+            Some(flat) => self.piece.push_flat(flat, used),
+            None => write_record(self, self.form, record.view(), used),
+        }
         self.piece.keys += 1;
         if self.piece.bytes.len() >= RDB_PIECE_BYTES {
             self.ship();
         }
     }
 
-    fn borrow(&mut self, db: usize, lent: Record, used: Used) {
+    fn borrow(&mut self, db: usize, lent: Lent, used: Used) {
         self.choose(db);
         self.ship();
         self.send(Part::Lent(lent, used));
@@ -287,9 +330,21 @@ impl<P: Parts> Recorder for Collector<P> {
         self.parts.meter()
     }
 
-    fn is_large(&self, record: &Record) -> bool {
-        record.heap_bytes().saturating_mul(self.divisor) > COPIED_BYTES_MAX
-            || record.free_effort().saturating_mul(self.divisor) > COPIED_EFFORT_MAX
+    fn size(&self, record: &Record) -> Size {
+        let (bytes, effort) = (record.heap_bytes(), record.free_effort());
+        let exceeds = |divisor| {
+            bytes.saturating_mul(divisor) > COPIED_BYTES_MAX
+                || effort.saturating_mul(divisor) > COPIED_EFFORT_MAX
+        };
+        if exceeds(self.divisor) {
+            Size::Large
+        } else if exceeds(self.divisor * COPIED_FOR_WRITE_DIVISOR)
+            && self.meter().bytes() <= SNAPSHOT_KEPT_BYTES_MAX / self.divisor
+        {
+            Size::Medium
+        } else {
+            Size::Small
+        }
     }
 
     fn end(&mut self) {
@@ -336,12 +391,19 @@ fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
     aux(OWN_VERSION_FIELD, options.own_version.as_bytes());
 }
 
-fn write_record(out: &mut impl Output, form: Form, record: &Record, used: Used) {
+#[inline(never)]
+fn write_record(out: &mut impl Output, form: Form, record: View<'_>, used: Used) {
     let Form::Rdb { dialect, .. } = form else { return commands::write_record(out, record) };
-    write_expiry_and_use(out.bytes(), record.expire_at(), used);
-    out.bytes().push(value::type_byte(record.value(), dialect));
-    string::write(out, record.key());
-    value::write_body(out, record.value(), dialect);
+    begin_record(out, dialect, record, used);
+    value::write_body(out, record.value, dialect);
+}
+
+/// Appends all that comes before the value.
+#[inline]
+fn begin_record(out: &mut impl Output, dialect: Dialect, record: View<'_>, used: Used) {
+    write_expiry_and_use(out.bytes(), record.expire_at, used);
+    out.bytes().push(value::type_byte(record.value, dialect));
+    string::write(out, record.key);
 }
 
 #[inline]
@@ -403,8 +465,8 @@ impl<W: Write> FileWriter<W> {
                 self.write_piece(&piece);
                 keys = piece.keys;
             }
-            Part::Lent(record, used) => {
-                write_record(self, self.form, &record, used);
+            Part::Lent(lent, used) => {
+                self.write_lent(&lent, used);
                 keys = 1;
             }
             Part::Head(head) => {
@@ -419,13 +481,44 @@ impl<W: Write> FileWriter<W> {
                 keys = batch.is_last.into();
             }
             Part::Tables(remains) => remains.for_each(|record, used| {
-                write_record(self, self.form, record, used);
+                write_record(self, self.form, record.view(), used);
                 self.end_element();
                 keys += 1;
             }),
             Part::End => self.end(),
         }
         self.failure.take().map_or(Ok(keys), Err)
+    }
+
+    fn write_lent(&mut self, lent: &Lent, used: Used) {
+        match (lent, self.form) {
+            (Lent::Nodes { record, .. }, form) => write_record(self, form, record.view(), used),
+            (Lent::String { key, expire_at, text }, Form::Commands { .. }) => {
+                commands::write_string(self, key, text, *expire_at);
+            }
+            (Lent::String { key, expire_at, text }, Form::Rdb { dialect, .. }) => {
+                let head = View { key, value: ValueRef::String(&[]), expire_at: *expire_at };
+                begin_record(self, dialect, head, used);
+                if text.size() <= SNAPSHOT_PACKED_BYTES_MAX {
+                    string::write(self, text.read(0..text.size(), &mut Vec::new()));
+                } else {
+                    self.write_long(text);
+                }
+            }
+        }
+        self.end_element();
+    }
+
+    /// Writes a string directly to the file, so that it is never in memory twice.
+    fn write_long(&mut self, text: &(impl Long + ?Sized)) {
+        let is_compressed = string::write_long_header(&mut self.piece, text, self.strings);
+        self.ship();
+        if is_compressed {
+            string::compress_in_chunks(text, |chunk| self.put_summed(chunk));
+        } else {
+            let mut buffer = Vec::new();
+            text.ranges(RDB_PIECE_BYTES).for_each(|it| self.put_summed(text.part(it, &mut buffer)));
+        }
     }
 
     fn write_batch(&mut self, batch: &Batch) {
@@ -438,12 +531,21 @@ impl<W: Write> FileWriter<W> {
     }
 
     fn write_piece(&mut self, piece: &Piece) {
-        let mut at = 0;
-        for text in &piece.texts {
-            let begin = text.at as usize;
-            self.piece.extend_from_slice(&piece.bytes[at..begin]);
-            at = begin + text.len as usize;
-            self.text(&piece.bytes[begin..at]);
+        let (mut at, mut uses) = (0, piece.uses.iter().copied());
+        for (place, raw) in &piece.raw {
+            self.piece.extend_from_slice(&piece.bytes[at..place.start]);
+            at = place.end;
+            let mut bytes = &piece.bytes[place.clone()];
+            match raw {
+                Raw::Text => self.text(bytes),
+                Raw::Records => {
+                    while !bytes.is_empty() {
+                        let record = View::take_flat(&mut bytes).expect("records are whole");
+                        write_record(self, self.form, record, uses.next().unwrap_or(Used::None));
+                        self.end_element();
+                    }
+                }
+            }
             self.end_element();
         }
         self.piece.extend_from_slice(&piece.bytes[at..]);
@@ -494,14 +596,7 @@ impl<W: Write> Output for FileWriter<W> {
         if text.len() <= SNAPSHOT_PACKED_BYTES_MAX {
             return string::write_text(&mut self.piece, text, self.strings);
         }
-        // A longer string goes directly to the file, so that it is never in memory twice.
-        let is_compressed = string::write_long_header(&mut self.piece, text, self.strings);
-        self.ship();
-        if is_compressed {
-            string::compress_in_chunks(text, |chunk| self.put_summed(chunk));
-        } else {
-            self.put_summed(text);
-        }
+        self.write_long(text);
     }
 
     fn end_element(&mut self) {

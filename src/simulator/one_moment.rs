@@ -10,7 +10,7 @@ use crate::io::simulated::{self, Crash, HostId};
 use crate::keyspace::Slot;
 
 const TAG: &str = "b";
-const KEYS: &str = "@hash0 @hash3 @hash6 @hash9 @set @zset @list @stream @other @count";
+const KEYS: &str = "@hash0 @hash3 @hash6 @hash9 @set @zset @list @stream @other @count @text";
 
 /// `@` stands for the tag, and each `#` for a random digit. Many of these commands give another
 /// result if a copy runs them twice.
@@ -23,11 +23,15 @@ const GROWTH: &[&str] = &[
     "XADD @stream * f #",
     "XGROUP CREATE @stream g# 0 MKSTREAM",
     "XREADGROUP GROUP g# c# COUNT 1# STREAMS @stream >",
+    "BITFIELD @text INCRBY u13 ##### 1#",
     "INCR @count",
 ];
 const CHANGES: &[&str] = &[
     "HDEL @hash# f### f###",
     "HPERSIST @hash# FIELDS 1 f###",
+    "APPEND @text t##",
+    "SETRANGE @text #### t##",
+    "SETBIT @text ##### 1",
     "SPOP @set",
     "SMOVE @set @other m####",
     "ZPOPMAX @zset",

@@ -57,7 +57,7 @@ struct Shared {
     /// The weight of the parts that are not written yet.
     unwritten_bytes: AtomicUsize,
     unwritten_lent: AtomicUsize,
-    /// The memory of frozen tables, and of the parts that wait for them.
+    /// The memory that frozen tables and lent values keep, and the parts that wait for a table.
     kept: Meter,
     /// Divides the limits of unwritten bytes (snapshot-limits-divisor).
     divisor: usize,
@@ -578,9 +578,9 @@ impl Writer {
         }
         let LastPart { weight, was_lent, .. } = std::mem::take(last);
         let before = self.shared.unwritten_bytes.fetch_sub(weight, Relaxed);
-        self.shared.unwritten_lent.fetch_sub(was_lent.into(), Relaxed);
+        let lent_before = self.shared.unwritten_lent.fetch_sub(was_lent.into(), Relaxed);
         let is_free = |bytes| self.shared.room(bytes) == Room::Free;
-        if was_lent || !is_free(before) && is_free(before - weight) {
+        if was_lent && lent_before == LENT_AHEAD || !is_free(before) && is_free(before - weight) {
             self.waker.iter().for_each(Waker::wake);
         }
         None

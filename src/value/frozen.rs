@@ -201,7 +201,7 @@ impl Frozen {
     ) -> Batch {
         let mut current = current.peekable();
         while current.next_if(|(position, it)| !self.is_unread(*position, it.name())).is_some() {}
-        let (mut batch, mut work) = (Batch::with_room(bytes), 0);
+        let (mut batch, mut work) = (Batch::with_room(bytes.min(self.left * ENTRY_BYTES)), 0);
         while batch.entries.len() < self.left && work < bytes.max(1) {
             let next = current.peek().map(|(position, item)| (*position, item.name()));
             let changed = self.old.last_entry();

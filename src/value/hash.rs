@@ -168,6 +168,10 @@ impl Hash {
         }
     }
 
+    pub(super) fn address(&self) -> *const u8 {
+        self.0.address()
+    }
+
     /// Returns the heap memory in bytes. Takes constant time.
     pub fn heap_bytes(&self) -> usize {
         match self.repr() {
@@ -279,8 +283,8 @@ impl Hash {
         }
     }
 
-    /// The result of the last [`Hash::relist`]. The keyspace needs this time to find the hash in its
-    /// list of deadlines, after a command has changed the fields.
+    /// The result of the last [`Hash::relist`]. The keyspace needs this time to find the hash in
+    /// its list of deadlines, after a command has changed the fields.
     #[inline]
     pub fn listed_at(&self) -> Option<i64> {
         let Either::B(rich) = self.0.get() else { return None };

@@ -92,6 +92,10 @@ impl List {
         }
     }
 
+    pub(super) fn address(&self) -> *const u8 {
+        self.0.address()
+    }
+
     pub fn heap_bytes(&self) -> usize {
         match self.repr() {
             Repr::Listpack(listpack) => listpack.heap_bytes(),

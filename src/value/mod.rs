@@ -6,6 +6,7 @@ pub mod field;
 pub mod frozen;
 pub mod hash;
 pub mod list;
+pub mod loan;
 pub mod member;
 pub mod record;
 pub mod scored;

@@ -24,12 +24,14 @@ use crate::base::alloc::size_class;
 use crate::base::limits::{EMBSTR_BYTES_MAX, RECORD_INLINE_BYTES_MAX};
 use crate::resp::Blob;
 
+mod flat;
 mod relocate;
 mod shared;
 #[cfg(test)]
 mod tests;
 
-pub use shared::Mark;
+pub use flat::View;
+pub use shared::{Lent, Mark};
 
 /// The first bytes of every record.
 #[repr(C)]
@@ -459,7 +461,7 @@ impl Record {
 
     /// The bytes of the string for editing. The string becomes `raw` and gets its own allocation,
     /// which can grow. `None` for other types.
-    pub fn string_mut(&mut self) -> Option<&mut Vec<u8>> {
+    pub fn text_mut(&mut self) -> Option<&mut Text> {
         let bytes = match self.value() {
             ValueRef::Int(n) => Some(itoa::Buffer::new().format(n).as_bytes().to_vec()),
             ValueRef::String(bytes) if self.form() == Form::Inline => Some(bytes.to_vec()),
@@ -474,7 +476,7 @@ impl Record {
             self.assign(NewValue::Owned(Value::String(bytes.into())), self.expire_at());
         }
         match self.boxed_mut() {
-            Some(ValueMut::String(text)) => Some(text.edit()),
+            Some(ValueMut::String(text)) => Some(text),
             Some(
                 ValueMut::List(_)
                 | ValueMut::Set(_)
@@ -590,7 +592,9 @@ impl Record {
             (ValueRef::Int(n), _) => NewValue::Int(n),
             (ValueRef::String(bytes), Encoding::Embstr) => NewValue::Bytes(bytes),
             (ValueRef::String(bytes), _) => match self.text() {
-                Some(text @ Text::Shared(_)) => NewValue::Owned(Value::String(text.clone())),
+                Some(text @ (Text::Shared(_) | Text::Lent(_))) => {
+                    NewValue::Owned(Value::String(text.clone()))
+                }
                 _ => NewValue::Raw(bytes),
             },
             (ValueRef::List(list), _) => NewValue::Owned(Value::List(list.clone())),

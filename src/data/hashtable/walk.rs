@@ -5,12 +5,16 @@
 
 #![allow(unsafe_code)]
 
-use super::chain::{Slots, hash_of};
+use arrayvec::ArrayVec;
+
+use super::chain::{BUCKET_SLOTS, Slots, hash_of};
 use super::{Entry, Table};
 use super::{bucket_of, mask};
 
 /// Buckets that are prefetched together for a scan.
 pub const SCAN_BATCH: usize = 8;
+/// The most buckets of [`Table::scan_many_mut`].
+const MANY_BUCKETS: usize = 24;
 
 /// Returns the position of an entry for [`Table::descend_from`]. A scan meets high positions first.
 pub fn position_of(hash: u64) -> u64 {
@@ -82,6 +86,28 @@ impl<E: Entry> Table<E> {
         // visit.
         chain.for_each_slot(|slot| visit(unsafe { &mut *slot }));
         self.cursor_after(cursor)
+    }
+
+    /// Like [`Table::scan_mut`], but returns the entries of several buckets. It reads no records,
+    /// so the caller can prefetch them all at once.
+    pub fn scan_many_mut(&mut self, mut cursor: u64) -> (Vec<&mut E>, u64) {
+        if self.segments.len() == 0 {
+            return (Vec::new(), 0);
+        }
+        let mut chains = ArrayVec::<_, MANY_BUCKETS>::new();
+        while chains.is_empty() || cursor != 0 && !chains.is_full() {
+            chains.push(self.chain(cursor));
+            cursor = self.cursor_after(cursor);
+        }
+        chains.iter().for_each(|chain| chain.prefetch());
+        chains.iter().for_each(|chain| chain.prefetch_node());
+        let mut entries = Vec::with_capacity(2 * BUCKET_SLOTS * chains.len());
+        for chain in chains {
+            // SAFETY: each `slot` holds an entry, and the table is borrowed exclusively for as long
+            // as the references. A scan of an unchanged table meets no bucket twice.
+            chain.for_each_slot(|slot| entries.push(unsafe { &mut *slot }));
+        }
+        (entries, cursor)
     }
 
     /// Prefetches the entries of the next [`SCAN_BATCH`] buckets of a scan, from this cursor on.

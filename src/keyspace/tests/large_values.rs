@@ -15,7 +15,7 @@ use crate::keyspace::snapshot::{Accesses, Step};
 use crate::value::frozen::Meter;
 use crate::value::list::{Direction, End, Side};
 use crate::value::stream::{self, Group, Id, Keep, Message, Pending, References, Trim, Window};
-use crate::value::{Hash, List, Set, Stream, ValueMut, Zset, hash, list, set, zset};
+use crate::value::{Hash, List, Set, Stream, Text, ValueMut, Zset, hash, list, set, zset};
 
 const KEYS: u64 = 7;
 const NAMES: u64 = 300;
@@ -30,6 +30,15 @@ fn name(rng: &mut Rng) -> Vec<u8> {
         0 => Vec::new(),
         n if n % 3 == 0 => n.to_string().into_bytes(),
         n => format!("{n}{}", "x".repeat(n as usize % 7 * 40)).into_bytes(),
+    }
+}
+
+fn edit_string(text: &mut Text, rng: &mut Rng) {
+    let (part, start) = (name(rng), rng.below(text.len() as u64 + 100) as usize);
+    match rng.below(10) {
+        0 => text.edit().push(1),
+        1..4 => text.append(&part),
+        _ => text.part_mut(start..start + part.len()).copy_from_slice(&part),
     }
 }
 
@@ -115,7 +124,7 @@ fn edit(mut value: ValueMut<'_>, rng: &mut Rng, times: u64, grows: bool) -> bool
         ValueMut::Zset(zset) => (edit_zset(zset, rng, grows), zset.is_empty()).1,
         ValueMut::List(list) => (edit_list(list, rng, grows), list.is_empty()).1,
         ValueMut::Stream(stream) => (edit_stream(stream, rng, grows), false).1,
-        ValueMut::String(text) => (text.edit().push(1), false).1,
+        ValueMut::String(text) => (edit_string(text, rng), false).1,
     })
 }
 
@@ -157,7 +166,7 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
             keyspace.insert_record(other_db, &other, copy);
         }
         _ if keyspace.peek(db, &key).is_some_and(|it| it.kind() == Type::String) => {
-            keyspace.string_mut(db, &key).expect("a string").push(2);
+            edit_string(keyspace.text_mut(db, &key).expect("a string"), rng);
         }
         _ => {
             let (times, grows) = ([1, 10, 300][rng.below(3) as usize], rng.below(3) == 0);
@@ -237,7 +246,7 @@ proptest! {
                 }
             }
             assert_equal(&records(&pair[0]), &records(&pair[1]));
-            drop(pair[0].take_garbage());
+            drop((parts, pair[0].take_garbage()));
             prop_assert_eq!(meter.bytes(), 0);
         }
     }
@@ -264,4 +273,25 @@ fn a_frozen_table_keeps_only_the_elements_that_have_changed() {
     assert_eq!((kept[999], kept[3999]), (1000 * kept[0], 1000 * kept[0]));
     while keyspace.snapshot_step(1000) != Step::Done {}
     assert_equal(&received(&parts), &expected);
+}
+
+#[test]
+fn the_walk_misses_no_key_of_a_table_that_grows_and_shrinks() {
+    let (mut keyspace, mut rng) = (standalone(), Rng::seeded(1));
+    let mut change = |keyspace: &mut Keyspace, grows: bool| {
+        let name = rng.below(2000).to_string();
+        let (key, value) = (keyspace.key(name.as_bytes()), vec![7; rng.below(520) as usize]);
+        match grows {
+            true => _ = keyspace.set(0, &key, NewValue::Bytes(&value), Expiry::None),
+            false => _ = keyspace.remove(0, &key, Free::Now),
+        }
+    };
+    (0..1000).for_each(|_| change(&mut keyspace, true));
+    for grows in [true, false, false] {
+        let (expected, parts) = (records(&keyspace), begin(&mut keyspace, &Meter::default()));
+        while keyspace.snapshot_step(10_000) != Step::Done {
+            (0..20).for_each(|_| change(&mut keyspace, grows));
+        }
+        assert_equal(&received(&parts), &expected);
+    }
 }

@@ -189,7 +189,7 @@ fn values_are_edited_in_place() {
     let mut keyspace = standalone();
     set(&mut keyspace, "a", "10", after(50));
     let key = keyspace.key(b"a");
-    keyspace.string_mut(0, &key).unwrap().extend_from_slice(b"0 and more");
+    keyspace.text_mut(0, &key).unwrap().append(b"0 and more");
     assert_eq!(get(&mut keyspace, "a").as_deref(), Some(&b"100 and more"[..]));
     assert_eq!(keyspace.peek(0, &key).map(Record::encoding), Some(Encoding::Raw));
     let mut record = keyspace.lookup_write(0, &key).unwrap();
@@ -198,7 +198,7 @@ fn values_are_edited_in_place() {
     assert_eq!(record.into_ref().value(), ValueRef::Int(8));
     assert_eq!(keyspace.expires_len(0), 1);
     assert!(keyspace.remove(0, &key, Free::Now));
-    assert_eq!((keyspace.expires_len(0), keyspace.string_mut(0, &key)), (0, None));
+    assert_eq!((keyspace.expires_len(0), keyspace.text_mut(0, &key)), (0, None));
 }
 
 #[test]

@@ -264,7 +264,7 @@ impl Pair {
         assert!(found);
         if let Content::Text(text) = &mut expected.content {
             text.extend_from_slice(more);
-            self.keyspace.string_mut(0, &key).unwrap().extend_from_slice(more);
+            self.keyspace.text_mut(0, &key).unwrap().append(more);
         }
     }
 

@@ -9,14 +9,15 @@ use proptest::prelude::*;
 
 use super::model::{Op, Pair, Stored, some_op, stored};
 use super::*;
-use crate::keyspace::snapshot::{Accesses, Head, Recorder, Remains, Room, Step, Used};
+use crate::keyspace::snapshot::{Accesses, Head, Recorder, Remains, Room, Size, Step, Used};
 use crate::value::frozen::{Batch, Item, Meter};
+use crate::value::record::Lent;
 use crate::value::{Hash, Set, Zset, hash, set, zset};
 
 type Keys = BTreeMap<(usize, Vec<u8>), Stored>;
 
 pub(super) enum Part {
-    /// A copied or a lent record.
+    Lent(usize, Lent),
     Record(usize, Record),
     Head(usize, Head),
     Batch(Batch),
@@ -24,17 +25,17 @@ pub(super) enum Part {
     End,
 }
 
-/// Sends all records to a thread. Values of more than about 300 bytes are large.
+/// Sends all records to a thread. Values of more than about 300 bytes are medium or large.
 pub(super) struct ToThread(pub(super) Sender<Part>, pub(super) Meter);
 
 impl Recorder for ToThread {
-    fn copy(&mut self, db: usize, record: &Record, used: Used) {
-        self.borrow(db, record.duplicate(record.key()), used);
+    fn copy(&mut self, db: usize, record: &Record, _: Used) {
+        // After a cancel, nobody may read the parts.
+        let _ = self.0.send(Part::Record(db, record.duplicate(record.key())));
     }
 
-    fn borrow(&mut self, db: usize, lent: Record, _: Used) {
-        // After a cancel, nobody may read the parts.
-        let _ = self.0.send(Part::Record(db, lent));
+    fn borrow(&mut self, db: usize, lent: Lent, _: Used) {
+        let _ = self.0.send(Part::Lent(db, lent));
     }
 
     fn begin_table(&mut self, db: usize, head: Head) {
@@ -69,8 +70,12 @@ impl Recorder for ToThread {
         let _ = self.0.send(Part::End);
     }
 
-    fn is_large(&self, record: &Record) -> bool {
-        record.heap_bytes() > 300
+    fn size(&self, record: &Record) -> Size {
+        match record.heap_bytes() {
+            ..=300 => Size::Small,
+            _ if record.key().ends_with(b"1") => Size::Medium,
+            _ => Size::Large,
+        }
     }
 }
 
@@ -82,7 +87,14 @@ impl Unfinished {
     /// Gives `add` the records that end in this part.
     pub(super) fn take(&mut self, part: Part, mut add: impl FnMut(usize, &Record)) {
         match part {
-            Part::Record(db, record) => add(db, &record),
+            Part::Record(db, record) | Part::Lent(db, Lent::Nodes { record, .. }) => {
+                add(db, &record)
+            }
+            Part::Lent(db, Lent::String { key, expire_at, text }) => {
+                let mut buffer = Vec::new();
+                let value = NewValue::Raw(text.read(0..text.size(), &mut buffer));
+                add(db, &Record::new(&key, value, expire_at));
+            }
             Part::Head(db, head) => assert!(self.0.replace((db, head, Vec::new())).is_none()),
             Part::Batch(batch) => {
                 let is_last = batch.is_last;

@@ -4,6 +4,8 @@
 use std::mem::take;
 
 use super::{MARK_MASK, MARK_SHIFT, Record};
+use crate::value::frozen::{Charge, Meter};
+use crate::value::loan::Borrower;
 use crate::value::{Encoding, NewValue, Value, ValueMut};
 
 /// Shows whether a snapshot has handled a record. Each snapshot sets its own mark in the records
@@ -20,8 +22,22 @@ impl Mark {
     pub const COUNT: u32 = (MARK_MASK >> MARK_SHIFT) + 1;
 }
 
+/// A record as it was at one moment. It shares the memory of its value with the keyspace.
+pub enum Lent {
+    String {
+        key: Box<[u8]>,
+        expire_at: Option<i64>,
+        text: Borrower,
+    },
+    /// A list or a stream. The charge counts its memory, if the keyspace has given it up.
+    Nodes {
+        record: Record,
+        _charge: Charge,
+    },
+}
+
 impl Record {
-    /// Whether a snapshot can take the value without a copy: it can be shared ([`Record::share`])
+    /// Whether a snapshot can take the value without a copy: it can be lent ([`Record::lend`])
     /// or frozen (`frozen.rs`).
     #[inline]
     pub fn can_avoid_copy(&self) -> bool {
@@ -30,17 +46,25 @@ impl Record {
             && matches!(self.encoding(), Raw | Quicklist | Stream | Hashtable | Skiplist)
     }
 
-    /// Creates a second record that shares the memory of a string, a list or a stream. Later
-    /// changes of this record do not reach the second one. Returns `None` for other values. Never
-    /// moves the record.
-    pub fn share(&mut self) -> Option<Record> {
+    /// Lends a string, a list or a stream. Returns `None` for other values. `is_leaving` is true if
+    /// the caller drops the value next. Never moves the record.
+    pub fn lend(&mut self, meter: &Meter, is_leaving: bool) -> Option<Lent> {
         let value = match self.boxed_mut()? {
-            ValueMut::String(text) => Value::String(text.share().into()),
+            ValueMut::String(text) => {
+                let text = text.lend(meter);
+                return Some(Lent::String {
+                    key: self.key().into(),
+                    expire_at: self.expire_at(),
+                    text,
+                });
+            }
             ValueMut::List(list) => Value::List(list.share()),
             ValueMut::Stream(stream) => Value::Stream(Box::new(stream.share())),
             ValueMut::Set(_) | ValueMut::Hash(_) | ValueMut::Zset(_) => return None,
         };
-        Some(Record::new(self.key(), NewValue::Owned(value), self.expire_at()))
+        let _charge = meter.charge(if is_leaving { value.heap_bytes() } else { 0 });
+        let record = Record::new(self.key(), NewValue::Owned(value), self.expire_at());
+        Some(Lent::Nodes { record, _charge })
     }
 
     /// Takes out a hash, a set or a sorted set, and leaves an empty one. Never moves the record.

@@ -41,7 +41,7 @@ fn the_encoding_depends_on_length_and_origin() {
     let long_key = Record::new(&[1; 600], NewValue::Bytes(b"x"), None);
     assert_eq!(long_key.encoding(), Encoding::Embstr);
     let mut edited = Record::new(KEY, NewValue::Int(1), None);
-    edited.string_mut().unwrap().push(b'2');
+    edited.text_mut().unwrap().append(b"2");
     assert_eq!((bytes_of(&edited), edited.encoding()), (b"12".to_vec(), Encoding::Raw));
 }
 
@@ -168,7 +168,7 @@ fn apply(record: Record, model: &mut Model, op: Op) -> Record {
             (model.value, model.encoding) = Given::Int(n).modelled();
         }
         Op::Append(more) => {
-            record.string_mut().unwrap().extend_from_slice(&more);
+            record.text_mut().unwrap().append(&more);
             model.value.extend_from_slice(&more);
             model.encoding = Encoding::Raw;
         }

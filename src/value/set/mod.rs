@@ -197,6 +197,10 @@ impl Set {
         }
     }
 
+    pub(super) fn address(&self) -> *const u8 {
+        self.0.address()
+    }
+
     /// Returns the heap memory in bytes. Takes constant time.
     pub fn heap_bytes(&self) -> usize {
         match self.repr() {
