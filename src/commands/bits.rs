@@ -284,7 +284,7 @@ impl Step {
             Action::Add(n) => (self.kind.fit_sum(old, n, self.overflow), false),
         };
         let Some(new) = new else { return (None, false) };
-        // `FieldType::write` is fastest with 16 bytes.
+        // A snapshot keeps the pages of this part, which has room for any field.
         let start = (self.offset / 8) as usize;
         let end = bytes.len().min(start + size_of::<u128>());
         self.kind.write(bytes.part_mut(start..end), self.offset % 8, new);
