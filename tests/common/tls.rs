@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, SanType};
 use redis_rust::Config;
+use rustls::crypto::{CryptoProvider, SupportedKxGroup, ring};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
@@ -79,10 +80,20 @@ impl Authority {
 
     /// The client settings with the certificate of this name, or without a certificate.
     pub fn client(&self, name: Option<&str>) -> ClientConfig {
+        self.client_with_groups(name, ring::ALL_KX_GROUPS)
+    }
+
+    /// Like `client`, with these groups for the key exchange, the preferred one first.
+    pub fn client_with_groups(
+        &self,
+        name: Option<&str>,
+        groups: &[&'static dyn SupportedKxGroup],
+    ) -> ClientConfig {
         let mut roots = RootCertStore::empty();
         roots.add(self.chain("ca").remove(0)).expect("a certificate");
         #[allow(deprecated)]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider =
+            Arc::new(CryptoProvider { kx_groups: groups.to_vec(), ..ring::default_provider() });
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("versions")

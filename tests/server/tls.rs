@@ -12,6 +12,8 @@ use crate::common::tls::{Authority, TlsStream, answers, ask, connect_plain};
 use crate::common::{Node, number, wait_until};
 use proptest::prelude::*;
 use redis_rust::Config;
+use rustls::HandshakeKind;
+use rustls::crypto::ring::kx_group::{SECP256R1, SECP384R1, X25519};
 use rustls::pki_types::CertificateDer;
 
 /// A node with a port for TLS.
@@ -47,6 +49,30 @@ impl Secured {
 
     fn clients(&self) -> u64 {
         number(&mut self.node.connect(), "connected_clients")
+    }
+}
+
+#[test]
+fn a_handshake_uses_the_group_that_the_client_prefers() {
+    let node = Secured::start();
+    for groups in [
+        &[X25519, SECP384R1][..],
+        &[SECP256R1, X25519, SECP384R1],
+        &[SECP384R1, X25519],
+        &[SECP384R1],
+    ] {
+        let config = node.authority.client_with_groups(Some("client"), groups);
+        for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
+            let mut stream = crate::common::tls::connect(config.clone(), node.port);
+            assert!(answers(&mut stream));
+            let group = stream.conn.negotiated_key_exchange_group().expect("a group");
+            assert_eq!(
+                (group.name(), stream.conn.handshake_kind()),
+                (groups[0].name(), Some(kind))
+            );
+        }
+        let anonymous = node.authority.client_with_groups(None, groups);
+        assert!(!answers(&mut crate::common::tls::connect(anonymous, node.port)));
     }
 }
 

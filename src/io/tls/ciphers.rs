@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use rustls::crypto::ring::cipher_suite as suite;
+use rustls::crypto::ring::{cipher_suite as suite, kx_group};
 use rustls::crypto::{CryptoProvider, ring};
+use rustls::server::Acceptor;
 use rustls::version::{TLS12, TLS13};
-use rustls::{SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{NamedGroup, SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::Settings;
 
@@ -73,7 +74,27 @@ const COMMON: [&str; 11] = [
 /// exchange. The alternative takes much longer to compile and makes the program larger.
 #[allow(deprecated)]
 pub(super) fn crypto() -> CryptoProvider {
-    ring::default_provider()
+    // An outgoing connection sends a key for the first group.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    CryptoProvider { kx_groups, ..ring::default_provider() }
+}
+
+/// A server of rustls exchanges keys on P-384 whenever the client supports that group. That takes
+/// another round trip, and several times the work. OpenSSL follows the client's preference.
+pub(super) fn without_p384(mut provider: CryptoProvider) -> Arc<CryptoProvider> {
+    provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
+    Arc::new(provider)
+}
+
+/// Whether a connection begins with a whole ClientHello that prefers another of our groups to
+/// P-384.
+pub(super) fn prefers_fast_group(mut first_bytes: &[u8]) -> bool {
+    let mut acceptor = Acceptor::default();
+    let _ = acceptor.read_tls(&mut first_bytes);
+    let Ok(Some(accepted)) = acceptor.accept() else { return false };
+    let offered = accepted.client_hello().named_groups().unwrap_or_default().iter();
+    let mut preferred = offered.take_while(|&&group| group != NamedGroup::secp384r1);
+    preferred.any(|group| matches!(group, NamedGroup::X25519 | NamedGroup::secp256r1))
 }
 
 /// The protocol versions and ciphers of new sessions.

@@ -51,6 +51,7 @@ impl Tls {
         let server_name = client.server_name.clone().map(ServerName::try_from).transpose();
         Ok(Tls {
             server: None,
+            fast_server: None,
             client: Some((Arc::new(config), Arc::new(FailureLog::new("the server")))),
             server_name: server_name.map_err(|error| format!("--sni: {error}"))?,
         })

@@ -107,6 +107,7 @@ pub enum ClientAuth {
 #[derive(Debug)]
 pub struct Session {
     connection: rustls::Connection,
+    fast_server: Option<Arc<ServerConfig>>,
     failures: Arc<FailureLog>,
 }
 
@@ -115,6 +116,8 @@ pub struct Session {
 #[derive(Clone, Debug, Default)]
 pub struct Tls {
     server: Option<(Arc<ServerConfig>, Arc<FailureLog>)>,
+    /// Replaces `server` for most peers: see [`ciphers::without_p384`].
+    fast_server: Option<Arc<ServerConfig>>,
     client: Option<(Arc<ClientConfig>, Arc<FailureLog>)>,
     /// The name that outgoing connections ask for (SNI).
     server_name: Option<ServerName<'static>>,
@@ -126,7 +129,7 @@ impl Tls {
         Tls {
             server: Some((Arc::new(server), Arc::new(FailureLog::new("a client")))),
             client: Some((Arc::new(client), Arc::new(FailureLog::new("the primary")))),
-            server_name: None,
+            ..Tls::default()
         }
     }
 
@@ -136,7 +139,7 @@ impl Tls {
         Tls {
             server: self.server.clone().map(|(config, _)| (config, log())),
             client: self.client.clone().map(|(config, _)| (config, log())),
-            server_name: self.server_name.clone(),
+            ..self.clone()
         }
     }
 
@@ -153,21 +156,25 @@ impl Tls {
         let ciphers = CipherSettings::parse(settings)?;
         let identity = files::server_identity(settings)?;
         let client_identity = files::client_identity(settings)?.unwrap_or_else(|| identity.clone());
-        let server = server_config(settings, &ciphers, &verifier, identity)?;
+        let server = server_config(settings, &ciphers, &verifier, identity.clone())?;
+        let provider = ciphers::without_p384((*ciphers.provider).clone());
+        let fast = CipherSettings { provider, versions: ciphers.versions.clone() };
+        let mut fast_server = server_config(settings, &fast, &verifier, identity)?;
+        fast_server.session_storage = server.session_storage.clone();
         let client = ClientConfig::builder_with_provider(ciphers.provider)
             .with_protocol_versions(&ciphers.versions)
             .map_err(|error| error.to_string())?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(client_identity);
-        Ok(Tls::new(server, client))
+        Ok(Tls { fast_server: Some(Arc::new(fast_server)), ..Tls::new(server, client) })
     }
 
     /// A session for an accepted connection.
     pub fn accept(&self) -> io::Result<Session> {
         let (config, failures) = self.server.clone().ok_or(io::ErrorKind::NotFound)?;
         let connection = ServerConnection::new(config).map_err(io::Error::other)?.into();
-        Ok(Session { connection, failures })
+        Ok(Session { connection, fast_server: self.fast_server.clone(), failures })
     }
 
     /// A session for a connection to a server. The server needs a certificate of a trusted
@@ -176,7 +183,7 @@ impl Tls {
         let (config, failures) = self.client.clone().ok_or(io::ErrorKind::NotFound)?;
         let name = self.server_name.clone().unwrap_or_else(|| peer.into());
         let connection = ClientConnection::new(config, name).map_err(io::Error::other)?.into();
-        Ok(Session { connection, failures })
+        Ok(Session { connection, fast_server: None, failures })
     }
 }
 

@@ -55,7 +55,7 @@ pub(super) fn settings(secret: &[u8]) -> Result<Tls, Error> {
     let name: String = public.iter().rev().take(16).map(|byte| format!("{byte:02x}")).collect();
     let server_name = ServerName::try_from(name + ".secret").expect("the name is valid");
     let own = Arc::new(CertifiedKey::new(vec![certificate], signer));
-    let provider = Arc::new(ciphers::crypto());
+    let provider = ciphers::without_p384(ciphers::crypto());
     let algorithms = provider.signature_verification_algorithms;
     let verifier = Arc::new(SameKey { public, algorithms });
     let mut server = ServerConfig::builder_with_provider(provider.clone())

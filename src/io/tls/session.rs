@@ -9,9 +9,10 @@ use std::net::{Shutdown, SocketAddr};
 use std::sync::Arc;
 
 use rustix::io::Errno;
-use rustls::{Connection, Error, InvalidMessage};
+use rustls::{Connection, Error, InvalidMessage, ServerConfig, ServerConnection};
 
 use super::Session;
+use super::ciphers::prefers_fast_group;
 use super::failures::{FailureLog, explain};
 use crate::io::net::Stream;
 use crate::io::net::socket::{Cost, SLICES_PER_WRITE};
@@ -33,6 +34,8 @@ const BROKEN: Errno = Errno::BADMSG;
 pub struct TlsSocket {
     stream: Stream,
     session: Connection,
+    /// The settings of another session, which the first input may select.
+    fast_server: Option<Arc<ServerConfig>>,
     /// Input from the socket. The session has taken its first `wire_taken` bytes.
     wire: Vec<u8>,
     wire_taken: usize,
@@ -66,6 +69,7 @@ impl TlsSocket {
         TlsSocket {
             stream,
             session: session.connection,
+            fast_server: session.fast_server,
             attempt: Some(Attempt { failures: session.failures, peer, has_begun: false }),
             wire: Vec::new(),
             wire_taken: 0,
@@ -242,6 +246,11 @@ impl TlsSocket {
 
     /// Gives the session a piece of `wire`. An error ends the connection; its alert is sent.
     fn process(&mut self) -> io::Result<()> {
+        if let Some(config) = self.fast_server.take()
+            && prefers_fast_group(&self.wire)
+        {
+            self.session = ServerConnection::new(config).map_err(io::Error::other)?.into();
+        }
         let taken = self.session.read_tls(&mut &self.wire[self.wire_taken..])?;
         self.wire_taken += taken;
         let state = self.session.process_new_packets();
