@@ -3,6 +3,8 @@
 
 use std::collections::VecDeque;
 
+use crate::base::alloc::fitted_capacity;
+
 /// The maximum time between two refusals that share an entry, in milliseconds (Redis:
 /// ACL_LOG_GROUPING_MAX_TIME_DELTA).
 const GROUPING_MS: u64 = 60_000;
@@ -147,6 +149,7 @@ impl Log {
             self.entries.push_front(entry);
             let oldest = self.entries.drain(entries_max.min(self.entries.len())..);
             self.heap_bytes -= oldest.map(|entry| entry.heap_bytes()).sum::<usize>();
+            self.entries.shrink_to(fitted_capacity(self.entries.len(), self.entries.capacity()));
         }
     }
 }

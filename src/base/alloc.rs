@@ -21,7 +21,7 @@ pub use spare::append_at_most;
 pub use sparse::{FINDS_SPARSE_SLABS, Mover};
 
 #[cfg(feature = "jemalloc")]
-pub use blocks::{defer_unmapping, take_freed};
+pub use blocks::{defer_unmapping, take_freed, take_surplus};
 #[cfg(fuzzing)]
 pub use counted::thread_allocated;
 #[cfg(feature = "jemalloc")]
@@ -49,6 +49,12 @@ pub struct AllocatorStats {
 pub const fn size_class(bytes: usize) -> usize {
     let step = if bytes <= 64 { 8 } else { 1 << (usize::BITS - (bytes - 1).leading_zeros() - 3) };
     bytes.div_ceil(step) * step
+}
+
+/// Returns the capacity to which a collection should shrink after removals. The capacity changes
+/// only if three quarters are unused, so the removals pay for the copy.
+pub fn fitted_capacity(len: usize, capacity: usize) -> usize {
+    if len.max(4) < capacity / 4 { 2 * len } else { capacity }
 }
 
 /// Returns the physical memory of this process in bytes, or 0 if the system does not provide it.
@@ -104,7 +110,7 @@ mod jemalloc {
 
     // SAFETY: only the size and the alignment of a layout decide which allocator is used. So the
     // allocator that has provided memory also frees it. Both allocators keep the contract of
-    // `GlobalAlloc`. New blocks contain zeros, as `alloc_zeroed` promises.
+    // `GlobalAlloc`.
     unsafe impl GlobalAlloc for Allocator {
         #[inline]
         unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
@@ -118,7 +124,7 @@ mod jemalloc {
         #[inline]
         unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
             if is_block(layout.size(), layout.align()) {
-                return blocks::allocate(layout.size());
+                return blocks::allocate_zeroed(layout.size());
             }
             // SAFETY: the caller keeps the contract of this method.
             unsafe { Jemalloc.alloc_zeroed(aligned(layout)) }
@@ -295,15 +301,14 @@ mod jemalloc {
     }
 
     /// Returns how many bytes the calling thread may have taken from the system. Every allocation
-    /// raises the result. Only freeing a mapping (`blocks`) lowers it, because other freed memory
+    /// raises the result. Only unmapping a block (`blocks`) lowers it, because other freed memory
     /// may stay in the process.
     #[inline]
     pub fn thread_demand() -> i64 {
+        let mapped = blocks::net_bytes() + blocks::waiting_bytes() as i64;
         // SAFETY: `allocated` points to a counter that jemalloc keeps until this thread ends. Only
         // this thread changes it.
-        COUNTERS
-            .get()
-            .map_or(0, |counters| unsafe { *counters.allocated } as i64 + blocks::net_bytes())
+        COUNTERS.get().map_or(0, |counters| unsafe { *counters.allocated } as i64 + mapped)
     }
 
     /// Returns how many bytes the calling thread has allocated since it started. Tests use this to
@@ -332,7 +337,7 @@ mod jemalloc {
         AllocatorStats {
             allocated: bytes(c"stats.allocated"),
             active: bytes(c"stats.active"),
-            resident: bytes(c"stats.resident"),
+            resident: bytes(c"stats.resident") + blocks::waiting_bytes(),
             metadata: read(c"stats.metadata").unwrap_or(0),
         }
     }
@@ -358,6 +363,7 @@ mod jemalloc {
 
     /// Returns all free pages to the system.
     pub fn purge() {
+        drop(blocks::take_freed());
         // 4096 means all arenas (MALLCTL_ARENAS_ALL).
         let _ = call(c"arena.4096.purge");
     }
@@ -630,6 +636,10 @@ mod system {
 
     pub fn defer_unmapping() -> Deferral {
         Deferral(())
+    }
+
+    pub fn take_surplus() -> Option<FreedBlocks> {
+        None
     }
 
     pub fn take_freed() -> Option<FreedBlocks> {

@@ -30,6 +30,9 @@ pub const BIG_ARG_BYTES: usize = 32 * 1024;
 /// Most bytes that are reserved for the rest of a bulk argument when its length is announced. More
 /// is reserved after more bytes have arrived.
 pub const BIG_ARG_RESERVE_BYTES: usize = 1024 * 1024;
+/// The whole rest of a bulk argument is reserved when it is at most this many times as long as the
+/// bytes that have arrived. At most [`BIG_ARG_RESERVE_BYTES`] of these bytes count.
+pub const BIG_ARG_RESERVE_FACTOR: usize = 32;
 /// A query buffer that grows gets room for at least this many more bytes (Redis: PROTO_IOBUF_LEN).
 /// MIGRATE reads at most this many bytes of replies at once.
 pub const READ_CHUNK_BYTES: usize = 16 * 1024;
@@ -39,8 +42,8 @@ pub const READ_BYTES_PER_TURN: usize = 256 * 1024;
 /// A query buffer larger than this is shrunk to its recent peak use, if the peak is less than half
 /// of the buffer (Redis: PROTO_RESIZE_THRESHOLD).
 pub const QUERY_SHRINK_BYTES: usize = 32 * 1024;
-/// The unused memory of a query buffer is freed after this time without a request.
-pub const QUERY_IDLE_MS: u64 = 2000;
+/// The unused memory of a client's buffers is freed after this time without traffic.
+pub const CLIENT_IDLE_MS: u64 = 2000;
 /// Most requests that are parsed before the first of them runs.
 pub const PIPELINE_BATCH: usize = 16;
 /// After this many requests of one client in a turn, its further requests wait until the next turn.
@@ -56,7 +59,7 @@ pub const REPLY_BYTES_PER_TURN: usize = 256 * 1024;
 pub const SHARED_STRING_BYTES_MIN: usize = 64 * 1024;
 /// Size of a busy client's reply buffer (Redis: PROTO_REPLY_CHUNK_BYTES).
 pub const REPLY_CHUNK_BYTES: usize = 16 * 1024;
-/// Smallest size of an idle client's reply buffer (Redis: PROTO_REPLY_MIN_BYTES).
+/// Smallest size of a reply buffer (Redis: PROTO_REPLY_MIN_BYTES).
 pub const REPLY_MIN_BYTES: usize = 1024;
 /// Pushes of at least this size are not copied for each receiver: the receivers share their memory.
 pub const SHARED_PUSH_BYTES_MIN: usize = 4 * 1024;

@@ -263,6 +263,8 @@ pub struct Client {
     /// The last time that the client sent or received data.
     pub active_ms: u64,
     pub last_command: Option<CommandId>,
+    /// Only [`Clients::set_blocked`](super::Clients::set_blocked) may change the result of
+    /// [`Client::is_blocked`].
     pub blocked: Option<Blocked>,
     /// The output waits until the changes of this event loop turn are committed.
     pub waits_for_turn: u64,
@@ -278,6 +280,8 @@ pub struct Client {
     pub(super) soft_limit_since_s: Option<u64>,
     /// The client's share of the sum for `maxmemory-clients`.
     pub(super) counted_bytes: usize,
+    /// The client's memory at the last visit of the cron.
+    pub(super) visited_bytes: usize,
     /// The kernel's memory for the queues of the socket at the last measurement, in bytes. It is
     /// measured only before the login, or if `maxmemory` is a percentage.
     pub socket_bytes: usize,
@@ -287,6 +291,7 @@ pub struct Client {
     /// The memory of the client's script while other clients are served (SCRIPT DEBUG YES).
     pub script_bytes: usize,
     pub(super) subscription_bytes: usize,
+    pub(super) tracking_bytes: usize,
     /// The largest use of the reply buffer since `output_peak_ms`, in bytes.
     pub(super) output_peak: usize,
     /// When `output_peak` was last reset.
@@ -442,7 +447,7 @@ impl Client {
             + self.watched_bytes
             + self.subscription_bytes
             + self.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes())
-            + self.tracking.as_ref().map_or(0, |t| t.heap_bytes())
+            + self.tracking_bytes
             + self.kept_command().map_or(0, KeptCommand::memory)
     }
 }

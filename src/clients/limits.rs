@@ -4,7 +4,9 @@
 use super::client::ClientFlags;
 use super::{Client, Clients, CloseReason, Env};
 use crate::base::alloc;
-use crate::base::limits::{REPLY_CHUNK_BYTES, REPLY_MIN_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX};
+use crate::base::limits::{
+    CLIENT_IDLE_MS, REPLY_CHUNK_BYTES, REPLY_MIN_BYTES, UNAUTHENTICATED_OUTPUT_BYTES_MAX,
+};
 use crate::config::{Config, OutputClass, OutputLimit};
 use crate::resp::Overflow;
 
@@ -96,10 +98,21 @@ impl Client {
         timeout_ms > 0 && !is_exempt && now_ms.saturating_sub(self.active_ms) > timeout_ms
     }
 
+    /// Whether the client has been silent for so long that its buffers should be freed.
+    pub fn is_idle(&self, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.active_ms) > CLIENT_IDLE_MS
+    }
+
     /// Halves the reply buffer if less than half was used, and doubles it if it was full (Redis:
-    /// clientsCronResizeOutputBuffer).
+    /// clientsCronResizeOutputBuffer). An idle client also loses the smallest buffer.
     pub fn fit_reply_buffer(&mut self, now_ms: u64, peak_reset_ms: Option<u64>) -> Fit {
         let (used, capacity) = self.reply.output.tail_size();
+        if capacity <= REPLY_MIN_BYTES && self.is_idle(now_ms) && self.reply.output.pending() == 0 {
+            self.reply.output.clear();
+            self.output_peak = 0;
+            return Fit::Kept;
+        }
+        self.reply.output.fit_queue();
         let smaller = (capacity / 2).max(REPLY_MIN_BYTES);
         let larger = (capacity * 2).min(REPLY_CHUNK_BYTES);
         let fit = if used == 0 && self.output_peak < smaller && smaller < capacity {
@@ -262,5 +275,23 @@ impl Clients {
         log::info!("Evicting client: {}", self.describe_for_log(env, client));
         client.flags |= ClientFlags::CLOSE_ASAP;
         self.closed.push((client.id, CloseReason::Evicted));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_client_has_a_reply_buffer_only_for_unsent_bytes() {
+        let mut client = Client::default();
+        client.reply.output.append(b"+OK");
+        client.fit_reply_buffer(CLIENT_IDLE_MS + 1, None);
+        assert_eq!(client.reply.output.pending(), 3);
+        client.reply.output.advance(3);
+        for (now_ms, bytes) in [(CLIENT_IDLE_MS, REPLY_MIN_BYTES), (CLIENT_IDLE_MS + 1, 0)] {
+            client.fit_reply_buffer(now_ms, None);
+            assert_eq!(client.reply.output.heap_bytes(), bytes);
+        }
     }
 }

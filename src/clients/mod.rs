@@ -51,6 +51,8 @@ use crate::resp::ReplyLimits;
 
 /// The least number of clients that a run of the cron visits (Redis: CLIENTS_CRON_MIN_ITERATIONS).
 const VISITED_PER_RUN_MIN: usize = 5;
+/// Up to this number of clients, [`Clients::memory`] measures all of them.
+const MEASURED_MAX: usize = 32;
 
 /// What the clients read from the rest of the node.
 #[derive(Clone, Copy)]
@@ -91,22 +93,6 @@ impl WriteList {
     }
 }
 
-/// Figures of all clients together.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ClientTotals {
-    pub blocked: usize,
-    pub subscribed: usize,
-    pub bytes: usize,
-}
-
-impl ClientTotals {
-    fn add(&mut self, client: &Client) {
-        self.blocked += usize::from(client.is_blocked());
-        self.subscribed += usize::from(client.is(ClientFlags::PUBSUB));
-        self.bytes += client.memory();
-    }
-}
-
 /// The clients by token. `None` is a client that is taken out.
 type Slots = Slab<Option<Box<Client>>>;
 
@@ -134,8 +120,10 @@ pub struct Clients {
     spare_transaction: Option<Box<Transaction>>,
     /// The client that the cron visited last. 0 if the next run begins a round over all clients.
     last_visited: ClientId,
-    /// The figures of the cron's current round, and of its last one.
-    rounds: [ClientTotals; 2],
+    /// The sum of `Client::visited_bytes`.
+    visited_bytes: usize,
+    /// The number of clients for which `Client::is_blocked` is true.
+    blocked: usize,
 }
 
 /// The table of clients.
@@ -161,6 +149,8 @@ impl Clients {
             self.remove_deadline(client.id, kept.alarm());
         }
         self.counted_bytes = self.counted_bytes.saturating_sub(client.counted_bytes);
+        self.visited_bytes -= client.visited_bytes;
+        self.blocked -= usize::from(client.is_blocked());
         self.reset(&mut client, keyspace);
         Some(client)
     }
@@ -227,11 +217,46 @@ impl Clients {
         })
     }
 
-    /// Adds up the figures of all clients. This takes long if there are many clients.
-    pub fn count_totals(&self, running: Option<&Client>) -> ClientTotals {
-        let mut totals = ClientTotals::default();
-        self.in_order(running).for_each(|client| totals.add(client));
-        totals
+    /// Frees the unused end of the table. This changes the order in which tokens are reused.
+    pub fn shrink_table(&mut self) {
+        self.slots.shrink_to_fit();
+    }
+
+    /// Returns the memory of all clients in bytes. With many clients, the figure for each client is
+    /// from the last visit of the cron, as in Redis.
+    pub fn memory(&self, running: Option<&Client>) -> usize {
+        match self.len() {
+            ..=MEASURED_MAX => self.in_order(running).map(Client::memory).sum(),
+            _ => self.visited_bytes,
+        }
+    }
+
+    /// Blocks or unblocks a client that is taken out. Returns the former state.
+    pub fn set_blocked(&mut self, client: &mut Client, state: Option<Blocked>) -> Option<Blocked> {
+        let before = usize::from(client.is_blocked());
+        let former = std::mem::replace(&mut client.blocked, state);
+        if client.token != Client::UNCONNECTED {
+            self.blocked = self.blocked + usize::from(client.is_blocked()) - before;
+        }
+        former
+    }
+
+    /// Like `set_blocked`, for a client in the table.
+    pub fn set_blocked_by_id(&mut self, id: ClientId, state: Option<Blocked>) {
+        if let Some(mut client) = self.take_by_id(id) {
+            self.set_blocked(&mut client, state);
+            self.put_back(client);
+        }
+    }
+
+    /// Number of clients that INFO shows as blocked.
+    pub fn blocked(&self) -> usize {
+        self.blocked
+    }
+
+    /// Number of clients with a subscription, on all ports.
+    pub fn subscribers(&self) -> usize {
+        self.pubsub.subscribers() + self.sentinel_pubsub.subscribers()
     }
 
     /// Returns the clients that must be closed.
@@ -415,24 +440,44 @@ impl Clients {
         visited
     }
 
-    /// Adds the visited clients to the figures of the round.
+    /// Measures the visited clients for [`Clients::memory`].
     pub fn end_visits(&mut self, visited: &[(ClientId, usize)]) {
-        let clients = visited.iter().filter_map(|&(_, token)| self.slots.get(token)?.as_deref());
-        clients.for_each(|client| self.rounds[0].add(client));
-        if self.last_visited == ClientId(0) {
-            self.rounds = [ClientTotals::default(), self.rounds[0]];
+        for &(_, token) in visited {
+            if let Some(Some(client)) = self.slots.get_mut(token) {
+                self.visited_bytes -= client.visited_bytes;
+                client.visited_bytes = client.memory();
+                self.visited_bytes += client.visited_bytes;
+            }
         }
-    }
-
-    /// Returns the figures of the last complete round.
-    pub fn totals(&self) -> ClientTotals {
-        self.rounds[1]
+        if self.last_visited == ClientId(0) {
+            debug_assert_eq!(
+                self.blocked,
+                self.in_order(None).filter(|it| it.is_blocked()).count()
+            );
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_figures_of_many_clients_follow_visits_and_removals() {
+        let (mut clients, mut keyspace) = (Clients::default(), Keyspace::new(1, false));
+        let tokens: Vec<_> = (0..100).map(|_| clients.add(0)).collect();
+        for id in [1, 2, 2, 3] {
+            clients.set_blocked_by_id(ClientId(id), Some(Blocked::Postponed));
+        }
+        clients.set_blocked_by_id(ClientId(3), Some(Blocked::Script));
+        assert_eq!((clients.blocked(), clients.memory(None)), (2, 0));
+        for _ in 0..25 {
+            let visited = clients.begin_visits(10);
+            clients.end_visits(&visited);
+        }
+        clients.remove(tokens[0], &mut keyspace);
+        assert_eq!((clients.blocked(), clients.memory(None)), (1, 99 * size_of::<Client>()));
+    }
 
     #[test]
     fn clients_are_taken_in_the_order_of_their_deadlines() {

@@ -101,7 +101,7 @@ impl PreAuthBudget {
         self.peaks[0].max(self.peaks[1]) + self.table_bytes
     }
 
-    /// Sets the size of the tables that grow with new connections, and that never shrink.
+    /// Sets the size of the tables that grow with new connections.
     pub fn set_table_bytes(&mut self, bytes: usize) {
         self.table_bytes = bytes;
     }

@@ -7,13 +7,13 @@ use crate::core::Core;
 use crate::dispatch::Context;
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
-use crate::memory::{DbOverhead, MemoryUsage};
+use crate::memory::MemoryUsage;
 use crate::observe::system::System;
 use crate::resp::{Error, Reply};
 
 fn current_usage(ctx: &Context<'_>) -> MemoryUsage {
-    let clients = ctx.core.clients.count_totals(Some(ctx.client));
-    ctx.core.memory_usage(clients.bytes, DbOverhead::count(&ctx.core.keyspace))
+    let clients_bytes = ctx.core.clients.memory(Some(ctx.client));
+    ctx.core.memory_usage(clients_bytes, ctx.core.memory.dbs(&ctx.core.keyspace))
 }
 
 pub fn memory_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {

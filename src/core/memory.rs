@@ -88,7 +88,7 @@ impl Core {
 
     /// The memory of the keys and their tables: all that has no other known use.
     pub(super) fn keyspace_bytes(&self) -> u64 {
-        let usage = self.memory_usage(self.clients.totals().bytes, Vec::new());
+        let usage = self.memory_usage(self.clients.memory(None), Vec::new());
         let copies = self.snapshots.progress().map_or(0, |it| it.copies_bytes);
         let changes = self.log.memory() + self.aof.buffered_bytes();
         (usage.dataset_bytes() as u64).saturating_sub(copies + changes)

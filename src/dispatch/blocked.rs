@@ -114,7 +114,7 @@ impl Context<'_> {
             nanos: 0,
             awaited,
         };
-        self.client.blocked = Some(Blocked::Waits(Box::new(kept)));
+        self.core.clients.set_blocked(self.client, Some(Blocked::Waits(Box::new(kept))));
     }
 }
 
@@ -231,14 +231,14 @@ pub fn serve_ready_keys(core: &mut Core, table: &'static Table) {
 /// Ends the wait of a client and returns its command. Returns `None` if the client did not wait for
 /// keys or acknowledgements.
 fn stop_waiting(core: &mut Core, client: &mut Client) -> Option<Box<KeptCommand>> {
-    match client.blocked.take() {
+    match core.clients.set_blocked(client, None) {
         Some(Blocked::Waits(kept)) => {
             core.keyspace.stop_waiting(waiter(client));
             core.clients.remove_deadline(client.id, kept.alarm());
             Some(kept)
         }
         other => {
-            client.blocked = other;
+            core.clients.set_blocked(client, other);
             None
         }
     }
@@ -256,7 +256,7 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
     match admit(core, client, env, entry, &request) {
         Ok(Admission::Run | Admission::Queue) => {}
         Ok(Admission::Postpone) => {
-            client.blocked = Some(Blocked::Woken(Box::new(kept)));
+            core.clients.set_blocked(client, Some(Blocked::Woken(Box::new(kept))));
             return;
         }
         Err(error) => {
@@ -375,13 +375,13 @@ pub fn time_out(core: &mut Core, table: &'static Table, now_ms: u64) {
 /// Retries a command that was woken by a ready key and then delayed by a gate.
 pub fn resume_woken(core: &mut Core, table: &'static Table, id: ClientId) {
     let Some(mut client) = core.clients.take_by_id(id) else { return };
-    match client.blocked.take() {
+    match core.clients.set_blocked(&mut client, None) {
         Some(Blocked::Woken(kept)) => {
             run_again(core, &mut client, table, *kept);
             put_back(core, client);
         }
         other => {
-            client.blocked = other;
+            core.clients.set_blocked(&mut client, other);
             core.clients.put_back(client);
         }
     }

@@ -155,7 +155,7 @@ pub fn process(
         }
         Ok(Admission::Queue) => transaction::queue(core, client, entry, request.args),
         Ok(Admission::Postpone) => {
-            client.blocked = Some(Blocked::Postponed);
+            core.clients.set_blocked(client, Some(Blocked::Postponed));
             outcome = Outcome::Postponed;
         }
         Err(error) => refuse(core, client, Some(entry), &error),

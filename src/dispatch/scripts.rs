@@ -437,7 +437,7 @@ impl ScriptHost<'_> {
         let token = client.token;
         saved.swap(client);
         let caller = client.caller_protocol.take();
-        let blocked = client.blocked.replace(Blocked::Script);
+        let blocked = core.clients.set_blocked(client, Some(Blocked::Script));
         if token != Client::UNCONNECTED {
             let placeholder = Client::new(ClientId(0), token, 0);
             core.clients.put_back(Box::new(std::mem::replace(client, placeholder)));
@@ -446,7 +446,8 @@ impl ScriptHost<'_> {
         if let Some(back) = core.clients.take(token) {
             **client = *back;
         }
-        (client.blocked, client.caller_protocol) = (blocked, caller);
+        core.clients.set_blocked(client, blocked);
+        client.caller_protocol = caller;
         saved.swap(client);
         core.tasks.splice(..0, tasks);
         core.log.resume(changes);

@@ -8,7 +8,9 @@ use std::collections::hash_map::Entry;
 
 use nohash_hasher::IntMap;
 
-/// When all changes are committed, capacity for at most this many keys is kept.
+use crate::base::alloc::fitted_capacity;
+
+/// Capacity for this many keys is kept for later turns.
 const KEPT_KEYS: usize = 4096;
 
 /// Keys, and the turns of the loop in which they have changed.
@@ -62,9 +64,10 @@ impl ChangedKeys {
         }
         self.list.drain(..count);
         self.indexed = self.indexed.saturating_sub(count);
-        if self.list.is_empty() {
-            self.list.shrink_to(KEPT_KEYS);
-            self.index.shrink_to(KEPT_KEYS);
+        let kept = fitted_capacity(self.list.len(), self.list.capacity()).max(KEPT_KEYS);
+        if kept < self.list.capacity() {
+            self.list.shrink_to(kept);
+            self.index.shrink_to(kept);
         }
     }
 }

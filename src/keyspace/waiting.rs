@@ -3,10 +3,12 @@
 //! costs one comparison. `dispatch::blocked` takes the ready keys and runs the waiting commands
 //! again. This module uses no commands, timeouts or connections.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
 
-use slab::Slab;
-
+use crate::base::alloc::fitted_capacity;
+use crate::data::hashtable::{Entry, Map};
 use crate::value::Type;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -23,10 +25,6 @@ pub enum WaitFor {
     Group,
 }
 
-/// The capacity of `queues` that is kept when no client waits. One command may name millions of
-/// keys.
-const QUEUES_KEPT: usize = 1024;
-
 const KINDS: usize = 3;
 
 impl WaitFor {
@@ -41,7 +39,7 @@ impl WaitFor {
 }
 
 /// A type that a client can wait for, as an index into arrays.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Kind(usize);
 
 const STREAM: Kind = Kind(2);
@@ -84,45 +82,24 @@ struct Place {
     wait_for: WaitFor,
 }
 
-/// The clients that wait for one key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueId(u64);
+
+/// A key for which clients wait.
 #[derive(Debug)]
 struct Queue {
-    db: usize,
-    key: Box<[u8]>,
-    /// The entries by type, so that clients waiting for other types need not be skipped one by one.
-    places: [BTreeMap<Ticket, Place>; KINDS],
+    id: QueueId,
+    key: Arc<[u8]>,
+    /// The number of entries.
+    len: usize,
     /// The number of entries with `WaitFor::Group`.
     groups: usize,
     ready: bool,
 }
 
-impl Queue {
-    fn new(db: usize, key: &[u8]) -> Self {
-        Queue { db, key: key.into(), places: Default::default(), groups: 0, ready: false }
-    }
-
-    fn is_empty(&self) -> bool {
-        self.places.iter().all(BTreeMap::is_empty)
-    }
-
-    /// Returns the ticket of the client that has waited longest.
-    fn first(&self) -> Option<Ticket> {
-        self.places.iter().filter_map(|places| places.keys().next()).min().copied()
-    }
-
-    /// Returns the first client in the range of `serving` that can continue if the key has the type
-    /// `now`. `now` is `None` for a missing key, or if no client can wait for the type.
-    fn next(&self, serving: &Serving, now: Option<Kind>) -> Option<(Ticket, WaiterId)> {
-        let range = || serving.from..serving.until;
-        let of_kind = now.and_then(|kind| self.places[kind.0].range(range()).next());
-        let of_group = if now == Some(STREAM) || self.groups == 0 {
-            None
-        } else {
-            let mut streams = self.places[STREAM.0].range(range());
-            streams.find(|(_, place)| place.wait_for == WaitFor::Group)
-        };
-        let found = [of_kind, of_group].into_iter().flatten().min_by_key(|(ticket, _)| **ticket);
-        found.map(|(ticket, place)| (*ticket, place.client))
+impl Entry for Queue {
+    fn key(&self) -> &[u8] {
+        &self.key
     }
 }
 
@@ -130,19 +107,24 @@ impl Queue {
 struct Waiter {
     ticket: Ticket,
     wait_for: WaitFor,
-    /// The indexes of the client's queues, without duplicates.
-    queues: Vec<usize>,
+    db: usize,
+    /// Has no duplicates.
+    keys: Vec<Arc<[u8]>>,
 }
 
 /// All clients that wait for keys.
 ///
-/// Invariant: `queues[q]` has an entry with a client's ticket exactly if the client's `queues`
-/// contains `q`. No queue is empty. `index[queues[q].db][queues[q].key]` is `q`.
+/// Invariant: a queue has an entry with a client's ticket exactly if the client's `keys` contain
+/// the key of the queue. No queue is empty.
 #[derive(Debug)]
 pub(super) struct Waiting {
-    index: Vec<HashMap<Box<[u8]>, usize>>,
-    queues: Slab<Queue>,
-    waiters: HashMap<WaiterId, Waiter>,
+    /// The index is the database.
+    queues: Vec<Map<Queue>>,
+    /// The entries of all queues. Most queues have one entry, so a tree for each would waste
+    /// memory. The order by type spares skipping the clients that wait for other types.
+    places: BTreeMap<(QueueId, Kind, Ticket), Place>,
+    last_queue: QueueId,
+    waiters: BTreeMap<WaiterId, Waiter>,
     /// The number of clients for each type.
     counts: [usize; KINDS],
     /// The number of queues with a `WaitFor::Group` entry.
@@ -155,9 +137,10 @@ pub(super) struct Waiting {
 impl Waiting {
     pub(super) fn new(databases: usize) -> Self {
         Waiting {
-            index: vec![HashMap::new(); databases],
-            queues: Slab::new(),
-            waiters: HashMap::new(),
+            queues: (0..databases).map(|_| Map::default()).collect(),
+            places: BTreeMap::new(),
+            last_queue: QueueId(0),
+            waiters: BTreeMap::new(),
             counts: [0; KINDS],
             group_queues: 0,
             ready: VecDeque::new(),
@@ -181,12 +164,14 @@ impl Waiting {
         self.stop(client);
         let ticket = self.next_ticket;
         self.next_ticket.0 += 1;
-        let mut queues = Vec::with_capacity(keys.size_hint().0);
+        let mut distinct = Vec::with_capacity(keys.size_hint().0);
         for key in keys {
-            let at = self.queue_of(db, key);
-            let queue = &mut self.queues[at];
+            let queue = self.queues[db].get_or_insert_with(key, || {
+                self.last_queue.0 += 1;
+                Queue { id: self.last_queue, key: key.into(), len: 0, groups: 0, ready: false }
+            });
             let place = Place { client, wait_for };
-            if queue.places[wait_for.kind().0].insert(ticket, place).is_some() {
+            if self.places.insert((queue.id, wait_for.kind(), ticket), place).is_some() {
                 // The command has named this key twice.
                 continue;
             }
@@ -194,42 +179,30 @@ impl Waiting {
                 queue.groups += 1;
                 self.group_queues += usize::from(queue.groups == 1);
             }
-            queues.push(at);
+            queue.len += 1;
+            distinct.push(Arc::clone(&queue.key));
         }
         self.counts[wait_for.kind().0] += 1;
-        self.waiters.insert(client, Waiter { ticket, wait_for, queues });
-    }
-
-    fn queue_of(&mut self, db: usize, key: &[u8]) -> usize {
-        if let Some(&at) = self.index[db].get(key) {
-            return at;
-        }
-        let at = self.queues.insert(Queue::new(db, key));
-        self.index[db].insert(key.into(), at);
-        at
+        self.waiters.insert(client, Waiter { ticket, wait_for, db, keys: distinct });
     }
 
     /// Removes a client from all its queues.
     pub(super) fn stop(&mut self, client: WaiterId) {
-        let Some(Waiter { ticket, wait_for, queues }) = self.waiters.remove(&client) else {
+        let Some(Waiter { ticket, wait_for, db, keys }) = self.waiters.remove(&client) else {
             return;
         };
         self.counts[wait_for.kind().0] -= 1;
-        for at in queues {
-            let queue = &mut self.queues[at];
-            queue.places[wait_for.kind().0].remove(&ticket);
+        for key in keys {
+            let queue = self.queues[db].get_mut(&key).expect("an awaited key has a queue");
+            self.places.remove(&(queue.id, wait_for.kind(), ticket));
+            queue.len -= 1;
             if wait_for == WaitFor::Group {
                 queue.groups -= 1;
                 self.group_queues -= usize::from(queue.groups == 0);
             }
-            if queue.is_empty() {
-                let Queue { db, key, .. } = self.queues.remove(at);
-                self.index[db].remove(&key);
+            if queue.len == 0 {
+                self.queues[db].remove(&key);
             }
-        }
-        if self.is_empty() && self.queues.capacity() > QUEUES_KEPT {
-            self.queues = Slab::new();
-            self.index.fill_with(HashMap::new);
         }
     }
 
@@ -252,17 +225,31 @@ impl Waiting {
     #[cold]
     fn note(&mut self, db: usize, key: &[u8], kind: Type, gone: bool) {
         let awaited = Kind::of(kind).is_some_and(|kind| self.counts[kind.0] > 0);
-        if awaited && let Some(&at) = self.index[db].get(key) {
-            self.note_queue(at, gone);
+        if awaited
+            && let Some(queue) = self.queues[db].get_mut(key)
+            && !queue.ready
+            && (!gone || queue.groups > 0)
+        {
+            queue.ready = true;
+            self.ready.push_back(ReadyKey { db, key: key.into() });
         }
     }
 
-    fn note_queue(&mut self, at: usize, gone: bool) {
-        let queue = &mut self.queues[at];
-        if !queue.ready && (!gone || queue.groups > 0) {
-            queue.ready = true;
-            self.ready.push_back(ReadyKey { db: queue.db, key: queue.key.clone() });
-        }
+    /// Iterates over the entries of a queue for one type, oldest first.
+    fn entries(
+        &self,
+        queue: &Queue,
+        kind: Kind,
+        tickets: Range<Ticket>,
+    ) -> impl Iterator<Item = (Ticket, Place)> {
+        let range = (queue.id, kind, tickets.start)..(queue.id, kind, tickets.end);
+        self.places.range(range).map(|(&(.., ticket), &place)| (ticket, place))
+    }
+
+    /// Returns the ticket of the client that has waited longest.
+    fn first(&self, queue: &Queue) -> Option<Ticket> {
+        let first_of = |kind| self.entries(queue, Kind(kind), Ticket(0)..self.next_ticket).next();
+        (0..KINDS).filter_map(first_of).map(|(ticket, _)| ticket).min()
     }
 
     /// Must be called before a whole database is emptied or swapped. `look` returns the old and the
@@ -275,17 +262,23 @@ impl Waiting {
         if self.is_empty() {
             return;
         }
-        let mut awaited: Vec<usize> = self.index[db].values().copied().collect();
+        let mut found = Vec::new();
+        for queue in self.queues[db].iter() {
+            let types = look(&queue.key);
+            if types != (None, None) {
+                found.push(((self.first(queue), queue.id), Arc::clone(&queue.key), types));
+            }
+        }
         // The keys of the clients that have waited longest come first.
-        awaited.sort_by_key(|&at| self.queues[at].first());
-        for at in awaited {
-            let (was, is) = look(&self.queues[at].key);
-            let counts = &self.counts;
-            let is_awaited = |kind| Kind::of(kind).is_some_and(|kind| counts[kind.0] > 0);
-            if is.is_some_and(is_awaited) {
-                self.note_queue(at, false);
-            } else if was != is && was.is_some_and(is_awaited) {
-                self.note_queue(at, true);
+        found.sort_unstable_by_key(|&(age, ..)| age);
+        for (_, key, (was, is)) in found {
+            if let Some(kind) = is {
+                self.note(db, &key, kind, false);
+            }
+            if was != is
+                && let Some(kind) = was
+            {
+                self.note(db, &key, kind, true);
             }
         }
     }
@@ -298,8 +291,9 @@ impl Waiting {
     /// Takes the key that became ready first. From now on it can become ready again.
     pub(super) fn take_ready(&mut self) -> Option<(ReadyKey, Serving)> {
         let ready = self.ready.pop_front()?;
-        if let Some(&at) = self.index[ready.db].get(&ready.key) {
-            self.queues[at].ready = false;
+        self.ready.shrink_to(fitted_capacity(self.ready.len(), self.ready.capacity()));
+        if let Some(queue) = self.queues[ready.db].get_mut(&ready.key) {
+            queue.ready = false;
         }
         Some((ready, Serving { from: Ticket(0), until: self.next_ticket }))
     }
@@ -311,21 +305,27 @@ impl Waiting {
         serving: &mut Serving,
         now: Option<Type>,
     ) -> Option<WaiterId> {
-        let &at = self.index[ready.db].get(&ready.key)?;
-        let (ticket, client) = self.queues[at].next(serving, now.and_then(Kind::of))?;
+        let (queue, now) = (self.queues[ready.db].get(&ready.key)?, now.and_then(Kind::of));
+        let entries = |kind| self.entries(queue, kind, serving.from..serving.until);
+        let of_kind = now.and_then(|kind| entries(kind).next());
+        let of_group = if now == Some(STREAM) || queue.groups == 0 {
+            None
+        } else {
+            entries(STREAM).find(|(_, place)| place.wait_for == WaitFor::Group)
+        };
+        let (ticket, place) = of_kind.into_iter().chain(of_group).min_by_key(|it| it.0)?;
         serving.from = Ticket(ticket.0 + 1);
-        Some(client)
+        Some(place.client)
     }
 
     /// Returns the number of keys with waiting clients, and how many of these keys have a
     /// `WaitFor::Group` entry.
     pub(super) fn keys(&self) -> (usize, usize) {
-        (self.queues.len(), self.group_queues)
+        (self.queues.iter().map(Map::len).sum(), self.group_queues)
     }
 
     pub(super) fn first_key(&self, client: WaiterId) -> Option<&[u8]> {
-        let &at = self.waiters.get(&client)?.queues.first()?;
-        Some(&self.queues[at].key)
+        Some(self.waiters.get(&client)?.keys.first()?)
     }
 }
 

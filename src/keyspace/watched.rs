@@ -40,11 +40,13 @@ struct Watcher {
 pub(super) struct Watched {
     marks: Vec<BTreeMap<Box<[u8]>, Marks>>,
     watchers: BTreeMap<WatcherId, Watcher>,
+    /// The number of dirty watchers.
+    dirty: usize,
 }
 
 impl Watched {
     pub(super) fn new(databases: usize) -> Self {
-        Watched { marks: vec![BTreeMap::new(); databases], watchers: BTreeMap::new() }
+        Watched { marks: vec![BTreeMap::new(); databases], watchers: BTreeMap::new(), dirty: 0 }
     }
 
     #[inline]
@@ -69,6 +71,7 @@ impl Watched {
     /// Ends all watches of a client. Its next transaction can succeed again.
     pub(super) fn unwatch_all(&mut self, client: WatcherId) {
         if let Some(watcher) = self.watchers.remove(&client) {
+            self.dirty -= usize::from(watcher.dirty);
             self.forget_marks(client, &watcher.keys);
         }
     }
@@ -148,14 +151,14 @@ impl Watched {
     }
 
     pub(super) fn totals(&self) -> (usize, usize) {
-        let clients = self.watchers.values().filter(|watcher| !watcher.dirty).count();
-        (clients, self.marks.iter().map(BTreeMap::len).sum())
+        (self.watchers.len() - self.dirty, self.marks.iter().map(BTreeMap::len).sum())
     }
 
     /// Makes the transactions of these clients fail. Their watches are no longer needed.
     fn break_transactions(&mut self, clients: &[WatcherId]) {
         for client in clients {
             let Some(watcher) = self.watchers.get_mut(client) else { continue };
+            self.dirty += usize::from(!watcher.dirty);
             watcher.dirty = true;
             let keys = std::mem::take(&mut watcher.keys);
             self.forget_marks(*client, &keys);
@@ -185,7 +188,9 @@ mod tests {
         assert!(watched.marks[0].is_empty() && watched.count(A) == 0);
         watched.watch(A, 0, b"z", false);
         assert_eq!(watched.count(A), 0);
+        assert_eq!(watched.totals(), (1, 1));
         watched.unwatch_all(A);
+        assert_eq!(watched.totals(), (1, 1));
         watched.unwatch_all(B);
         assert!(watched.is_empty() && watched.marks.iter().all(BTreeMap::is_empty));
     }

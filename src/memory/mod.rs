@@ -27,6 +27,7 @@ mod limits;
 mod sockets;
 mod usage;
 
+use std::cell::RefCell;
 use std::sync::Arc;
 
 use self::defrag::Defrag;
@@ -67,8 +68,8 @@ pub struct Memory {
     peak_s: u64,
     /// Memory of incomplete packets from the cluster bus.
     bus_input_bytes: usize,
-    /// The databases with keys when the cron last counted them.
-    dbs: Vec<DbOverhead>,
+    /// The databases with keys at their last count.
+    dbs: RefCell<Vec<DbOverhead>>,
 }
 
 impl Memory {

@@ -7,6 +7,8 @@ use crate::keyspace::Keyspace;
 /// Size in bytes of a bucket in the key table of a database, and its number of entries.
 const BUCKET_BYTES: usize = 64;
 const SLOTS_PER_BUCKET: usize = 7;
+/// A count of the tables stays valid until `1 / RECOUNT_PART` of their entries have come or gone.
+const RECOUNT_PART: usize = 64;
 
 /// Memory of one database without its keys and values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,6 +16,8 @@ pub struct DbOverhead {
     pub db: usize,
     pub keys_table_bytes: usize,
     pub expires_table_bytes: usize,
+    /// The number of entries in both tables when they were counted.
+    entries: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,18 +76,6 @@ impl MemoryUsage {
     }
 }
 
-impl DbOverhead {
-    /// Returns the databases with keys. In a cluster, this visits all slots with keys.
-    pub fn count(keyspace: &Keyspace) -> Vec<DbOverhead> {
-        let filled = (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0);
-        let dbs = filled.map(|db| {
-            let [keys_table_bytes, expires_table_bytes] = keyspace.table_bytes(db);
-            DbOverhead { db, keys_table_bytes, expires_table_bytes }
-        });
-        dbs.collect()
-    }
-}
-
 impl Memory {
     /// The first call must come before the first client connects, because it also notes the memory
     /// at the start.
@@ -118,18 +110,29 @@ impl Memory {
         self.bus_input_bytes = self.bus_input_bytes + now - before;
     }
 
-    pub fn count_dbs(&mut self, keyspace: &Keyspace) {
-        self.dbs = DbOverhead::count(keyspace);
+    /// Returns the databases with keys. In a cluster, a count visits all slots with keys. So the
+    /// last count applies while a database has about the same size.
+    pub fn dbs(&self, keyspace: &Keyspace) -> Vec<DbOverhead> {
+        let last = self.dbs.take();
+        let filled = (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0);
+        let dbs = filled.map(|db| {
+            let entries = keyspace.dbsize(db) + keyspace.expires_len(db);
+            if keyspace.has_many_tables()
+                && let Ok(at) = last.binary_search_by_key(&db, |it| it.db)
+                && last[at].entries.abs_diff(entries) < entries / RECOUNT_PART
+            {
+                return last[at];
+            }
+            let [keys_table_bytes, expires_table_bytes] = keyspace.table_bytes(db);
+            DbOverhead { db, keys_table_bytes, expires_table_bytes, entries }
+        });
+        let dbs: Vec<_> = dbs.collect();
+        self.dbs.replace(dbs.clone());
+        dbs
     }
 
-    /// The result of the last `count_dbs`.
-    pub fn dbs(&self) -> &[DbOverhead] {
-        &self.dbs
-    }
-
-    /// Logs the result of the last `count_dbs`.
     pub fn log_dbs(&self, keyspace: &Keyspace) {
-        for &DbOverhead { db, keys_table_bytes, .. } in &self.dbs {
+        for DbOverhead { db, keys_table_bytes, .. } in self.dbs(keyspace) {
             let (keys, expires) = (keyspace.dbsize(db), keyspace.expires_len(db));
             // Counting the real buckets would block the event loop, so this is an estimate.
             let slots = keys_table_bytes / BUCKET_BYTES * SLOTS_PER_BUCKET;
@@ -152,7 +155,12 @@ mod tests {
             cluster_links_bytes: 20_000,
             scripts_bytes: 0,
             libraries_bytes: 0,
-            dbs: vec![DbOverhead { db: 0, keys_table_bytes: 40_000, expires_table_bytes: 10_000 }],
+            dbs: vec![DbOverhead {
+                db: 0,
+                keys_table_bytes: 40_000,
+                expires_table_bytes: 10_000,
+                entries: 1000,
+            }],
             keys: 1000,
         };
         assert_eq!(usage.overhead_bytes(), 500_000);

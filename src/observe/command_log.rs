@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use crate::base::alloc::fitted_capacity;
 use crate::config::Config;
 use crate::resp::Args;
 
@@ -86,6 +87,7 @@ impl CommandLog {
         self.next_id += 1;
         self.entries.push_front(entry);
         self.entries.truncate(entries_max);
+        self.entries.shrink_to(fitted_capacity(self.entries.len(), self.entries.capacity()));
     }
 }
 

@@ -2,7 +2,7 @@
 //! lists, so they cannot disagree.
 
 use std::borrow::Cow;
-use std::fmt::{self, Display, Formatter};
+use std::fmt::{self, Display, Formatter, Write};
 
 use crate::base::numbers::bytes_to_human;
 
@@ -82,7 +82,7 @@ impl Fields {
     /// Appends a size in bytes, and the field `name_human` with the same size for people.
     pub fn add_size(&mut self, name: &'static str, bytes: u64) {
         self.add(name, bytes);
-        self.add(format!("{name}_human"), bytes_to_human(bytes));
+        self.add([name, "_human"].concat(), bytes_to_human(bytes));
     }
 
     /// Appends a [`Value::Group`] with the fields that `fill` adds.
@@ -95,6 +95,28 @@ impl Fields {
         let mut parts = Fields::default();
         fill(&mut parts);
         self.add(name, Value::Group(key.to_string(), parts));
+    }
+
+    /// Appends the lines of `Display` to a text, and removes all fields.
+    pub fn drain_into(&mut self, text: &mut String) {
+        self.write(text).expect("a string takes any text");
+        self.0.clear();
+    }
+
+    fn write(&self, out: &mut impl Write) -> fmt::Result {
+        self.iter().try_for_each(|(name, value)| {
+            out.write_str(name)?;
+            if let Value::Group(key, _) = value {
+                out.write_str(key)?;
+            }
+            out.write_char(':')?;
+            match value {
+                // Most values are integers, for which `write!` takes several times as long.
+                Value::Integer(number) => out.write_str(itoa::Buffer::new().format(*number))?,
+                _ => write!(out, "{value}")?,
+            }
+            out.write_str("\r\n")
+        })
     }
 
     /// The names and values.
@@ -118,10 +140,7 @@ impl Fields {
 
 impl Display for Fields {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        self.iter().try_for_each(|(name, value)| match value {
-            Value::Group(key, _) => write!(f, "{name}{key}:{value}\r\n"),
-            _ => write!(f, "{name}:{value}\r\n"),
-        })
+        self.write(f)
     }
 }
 

@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::base::alloc::fitted_capacity;
 use crate::base::limits::{REPLY_CHUNK_BYTES, REPLY_MIN_BYTES};
 use crate::io::net::SendQueue;
 
@@ -201,6 +202,11 @@ impl Output {
             self.tail_room = capacity;
             self.tail = Vec::with_capacity(capacity);
         }
+    }
+
+    /// Frees the room that the queue has kept from a long backlog.
+    pub fn fit_queue(&mut self) {
+        self.sealed.shrink_to(fitted_capacity(self.sealed.len(), self.sealed.capacity()));
     }
 
     /// If the tail has no capacity, allocates at least `REPLY_MIN_BYTES`.

@@ -2,7 +2,7 @@
 //! compare the two.
 
 use super::request::{Batch, Limits, Parser, Progress, Sender};
-use crate::base::limits::{BIG_ARG_RESERVE_BYTES, PIPELINE_BATCH};
+use crate::base::limits::{BIG_ARG_RESERVE_BYTES, BIG_ARG_RESERVE_FACTOR, PIPELINE_BATCH};
 use crate::base::numbers::parse_i64;
 use crate::base::text::split_args;
 
@@ -137,7 +137,8 @@ impl Connection {
             let (into, most) = match self.parser.filling() {
                 Some((argument, missing)) => {
                     let room = argument.capacity() - argument.len();
-                    assert!((1..=argument.len().max(BIG_ARG_RESERVE_BYTES)).contains(&room));
+                    let earned = argument.len() * BIG_ARG_RESERVE_FACTOR;
+                    assert!((1..=earned.max(BIG_ARG_RESERVE_BYTES)).contains(&room));
                     (argument, missing.min(room))
                 }
                 None => (&mut self.buffer, usize::MAX),

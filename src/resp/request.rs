@@ -19,8 +19,8 @@ use memchr::memchr2;
 use super::args::Blob;
 use super::{Args, Span};
 use crate::base::limits::{
-    BIG_ARG_BYTES, BIG_ARG_RESERVE_BYTES, BULK_BYTES_MAX_MIN, INLINE_BYTES_MAX, MULTIBULK_ARGS_MAX,
-    UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX,
+    BIG_ARG_BYTES, BIG_ARG_RESERVE_BYTES, BIG_ARG_RESERVE_FACTOR, BULK_BYTES_MAX_MIN,
+    INLINE_BYTES_MAX, MULTIBULK_ARGS_MAX, UNAUTHENTICATED_ARGS_MAX, UNAUTHENTICATED_BULK_BYTES_MAX,
 };
 use crate::base::numbers::parse_i64;
 use crate::base::text::{Words, is_space};
@@ -605,11 +605,17 @@ impl Partial {
     }
 }
 
-/// Returns how many bytes to reserve for the rest of an argument of `len` bytes: as many as have
-/// arrived, but at least BIG_ARG_RESERVE_BYTES, and never more than are missing. So a client that
-/// only announces a long argument costs little memory.
+/// Returns how many bytes to reserve for the rest of an argument of `len` bytes. A client that only
+/// announces a long argument must cost little memory, so the buffer grows with the arrived bytes.
+/// Each step may copy the buffer, so the first step is small, and the last step is large.
 fn reserve(arrived: usize, len: usize) -> usize {
-    (len - arrived).min(arrived.max(BIG_ARG_RESERVE_BYTES))
+    let missing = len - arrived;
+    let earned = arrived.min(BIG_ARG_RESERVE_BYTES) * BIG_ARG_RESERVE_FACTOR;
+    if missing <= earned.max(BIG_ARG_RESERVE_BYTES) {
+        missing
+    } else {
+        missing.min(arrived.max(BIG_ARG_RESERVE_BYTES / 8))
+    }
 }
 
 /// The most digits that `short_header` accepts.

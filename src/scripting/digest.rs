@@ -1,7 +1,5 @@
 //! The name of a script: the SHA-1 of its text in hex.
 
-use std::hash::Hasher;
-
 use sha1::{Digest, Sha1};
 
 /// Forty hex digits in lower case.
@@ -25,24 +23,4 @@ pub fn parse(text: &[u8]) -> Option<Name> {
     let mut name: Name = text.try_into().ok()?;
     name.make_ascii_lowercase();
     Some(name)
-}
-
-/// The hasher for names. A name is already a hash, so some of its digits are enough.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct NameHasher(u64);
-
-impl Hasher for NameHasher {
-    fn write(&mut self, bytes: &[u8]) {
-        // Hash tables rely on the highest bits of a hash. The high bits of ASCII hex digits barely
-        // vary, so the multiplication mixes the lower bits into them.
-        const MIX: u64 = 0x9E37_79B9_7F4A_7C15;
-        if let Some(digits) = bytes.first_chunk::<16>() {
-            let digits = u128::from_le_bytes(*digits);
-            self.0 = (digits as u64 ^ (digits >> 61) as u64).wrapping_mul(MIX);
-        }
-    }
-
-    fn finish(&self) -> u64 {
-        self.0
-    }
 }

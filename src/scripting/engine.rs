@@ -3,20 +3,19 @@
 //! needed, so a node without scripts needs no memory for Lua.
 
 use std::cell::Cell;
-use std::collections::HashMap;
-use std::hash::BuildHasherDefault;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use mlua::{Function, Table, Value};
 use slab::Slab;
 
-use super::digest::{self, Name, NameHasher};
+use super::digest::{self, Name};
 use super::header::{self, ScriptFlags};
 use super::stack::interpreter::{Interpreter, SANDBOX_NAME, SCRIPT_NAME};
 use super::stack::{KEPT, guards};
 use super::{api, bit, cjson, cmsgpack, math, structs};
 use crate::base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
+use crate::data::hashtable::{Entry, Map};
 use crate::resp::ReplyLimits;
 
 /// The purpose of a Lua state.
@@ -59,6 +58,19 @@ pub struct Script {
     last_use: Cell<u64>,
 }
 
+/// Finds a script by its name.
+#[derive(Debug)]
+struct Place {
+    name: Name,
+    index: usize,
+}
+
+impl Entry for Place {
+    fn key(&self) -> &[u8] {
+        &self.name
+    }
+}
+
 /// The settings of libraries that a script can change. They apply only until the script ends.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
@@ -84,8 +96,7 @@ pub struct Engine {
     /// Lua's table of compiled scripts, by index. Rust has no references to the functions
     /// themselves, because mlua supports only about 8,000 references.
     pub(super) functions: Table,
-    /// The index of each script, by name.
-    places: HashMap<Name, usize, BuildHasherDefault<NameHasher>>,
+    places: Map<Place>,
     /// Indexes of the scripts that may be evicted: those that SCRIPT LOAD has not loaded.
     evaluated: Vec<usize>,
     evaluated_bytes: usize,
@@ -131,7 +142,7 @@ impl Engine {
             set_loading,
             scripts: Slab::new(),
             functions,
-            places: HashMap::default(),
+            places: Map::default(),
             evaluated: Vec::new(),
             uses: Cell::new(0),
             evaluated_bytes: 0,
@@ -144,7 +155,7 @@ impl Engine {
 
     /// The index of the script with this name.
     pub fn place_of(&self, name: &Name) -> Option<usize> {
-        self.places.get(name).copied()
+        self.places.get(name).map(|place| place.index)
     }
 
     /// The script at an index from `place_of`, `define` or `load`. An index is valid until another
@@ -172,7 +183,7 @@ impl Engine {
     pub fn scripts_bytes(&self) -> usize {
         self.scripts_bytes
             + self.scripts.capacity() * size_of::<Script>()
-            + self.places.capacity() * size_of::<(Name, usize)>()
+            + self.places.heap_bytes()
     }
 
     pub fn lua_bytes(&self) -> usize {
@@ -229,7 +240,7 @@ impl Engine {
         self.interpreter.compile(&text[code_at..], SCRIPT_NAME, place).map_err(failed)?;
         self.scripts.insert(Script { name, flags, text: text.into(), last_use: Cell::new(0) });
         self.scripts_bytes += text.len() + name.len();
-        self.places.insert(name, place);
+        self.places.get_or_insert_with(&name, || Place { name, index: place });
         Ok(place)
     }
 

@@ -4,6 +4,7 @@ use std::io::{self, ErrorKind};
 
 use super::EventLoop;
 use super::connection::Connection;
+use crate::base::alloc::fitted_capacity;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::preauth::PreAuth;
 use crate::clients::{Client, ClientId};
@@ -112,6 +113,16 @@ impl EventLoop {
         self.limit_preauth(core);
     }
 
+    /// After a peak of clients, frees the tables behind the highest token in use.
+    pub(super) fn shrink_tables(&mut self, core: &mut Core) {
+        let capacity = self.connections.capacity();
+        if fitted_capacity(self.connections.len(), capacity) < capacity {
+            self.connections.shrink_to_fit();
+            core.clients.shrink_table();
+            self.limit_preauth(core);
+        }
+    }
+
     /// Frees all buffers of clients that hold neither input nor output.
     pub(super) fn free_empty_buffers(&mut self, core: &mut Core) {
         for (token, connection) in &mut self.connections {
@@ -195,12 +206,13 @@ impl EventLoop {
     /// registered.
     pub(super) fn add_connection(&mut self, core: &mut Core, new: Established) -> Option<usize> {
         let Established { mut socket, peer, local } = new;
-        let token = core.clients.add(core.now.ms());
+        let token = self.connections.vacant_key();
         if let Err(error) = socket.register(&self.registry, Token(token)) {
             log::warn!("Error registering fd event for the new client: {error}");
-            core.clients.remove(token, &mut core.keyspace);
             return None;
         }
+        // Both tables get the same operations, so a client and its connection have the same token.
+        assert_eq!(core.clients.add(core.now.ms()), token);
         if let Some(mut client) = core.clients.take(token) {
             client.fd = socket.stream().descriptor();
             client.peer = peer.to_string().into();
@@ -217,9 +229,7 @@ impl EventLoop {
         }
         // A TLS handshake may have received the first requests, too.
         let has_input = socket.is_readable();
-        // Clients and connections are added and removed together, so that both have the same token.
-        let entry = self.connections.insert(Connection::new(socket));
-        debug_assert_eq!(entry, token);
+        self.connections.insert(Connection::new(socket));
         if has_input {
             self.enqueue(token);
         }

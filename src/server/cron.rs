@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::EventLoop;
 use super::connection::Connection;
-use crate::base::limits::{QUERY_IDLE_MS, QUERY_SHRINK_BYTES};
+use crate::base::alloc;
+use crate::base::limits::{FREE_PAGES_KEPT_MS, QUERY_SHRINK_BYTES};
 use crate::clients::Client;
 use crate::clients::limits::Fit;
 use crate::config::Apply;
@@ -124,6 +125,11 @@ impl EventLoop {
             core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
             self.process.iter().for_each(Process::keep_spare_descriptor);
         }
+        if self.cron.every(Duration::from_millis(FREE_PAGES_KEPT_MS as u64))
+            && let Some(blocks) = alloc::take_freed()
+        {
+            core.reclaimer.drop_later(blocks);
+        }
         if self.cron.every(Duration::from_secs(1)) {
             self.time_out_handshakes(core);
             core.clients.preauth_mut().age_peaks();
@@ -149,6 +155,7 @@ impl EventLoop {
         core.scripts.note_figures();
         self.snapshot_cron(core);
         if self.cron.every(Duration::from_secs(1)) {
+            self.shrink_tables(core);
             self.durability_cron(core);
             self.replicate(core, Replication::sessions_cron);
         }
@@ -161,7 +168,6 @@ impl EventLoop {
         }
         self.replicate(core, Replication::redial_cron);
         if self.cron.every(Duration::from_secs(5)) {
-            core.memory.count_dbs(&core.keyspace);
             core.log_verbose_summary();
         }
     }
@@ -250,8 +256,7 @@ fn fit_query_buffer(client: &mut Client, connection: &mut Connection, now_ms: u6
     let buffer = &mut connection.query;
     let (used, capacity) = (buffer.len(), buffer.capacity());
     let wanted = client.query.peak.max(used);
-    let idle = now_ms.saturating_sub(client.active_ms) > QUERY_IDLE_MS;
-    if idle {
+    if client.is_idle(now_ms) {
         buffer.shrink_to(used);
     } else if capacity > QUERY_SHRINK_BYTES && wanted < capacity / 2 {
         buffer.shrink_to(wanted);

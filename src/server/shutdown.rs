@@ -25,9 +25,7 @@ const HANDOVER_POLL: Duration = Duration::from_millis(10);
 impl EventLoop {
     /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
     pub(super) fn shutdown_command(&mut self, core: &mut Core, id: ClientId, how: ShutdownOptions) {
-        if let Some(client) = core.clients.by_id_mut(id) {
-            client.blocked = Some(Blocked::Shutdown);
-        }
+        core.clients.set_blocked_by_id(id, Some(Blocked::Shutdown));
         self.shutdown(core, how);
     }
 
@@ -116,9 +114,7 @@ impl EventLoop {
         let clients = core.clients.in_order(None).filter(waits);
         let clients: Vec<_> = clients.map(|client| (client.id, client.token)).collect();
         for (id, token) in clients {
-            if let Some(client) = core.clients.get_mut(token) {
-                client.blocked = None;
-            }
+            core.clients.set_blocked_by_id(id, None);
             let error = Error::err("Errors trying to SHUTDOWN. Check logs.");
             answer(core, Some(id), Err(error));
             self.enqueue(token);

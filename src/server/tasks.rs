@@ -104,10 +104,10 @@ impl EventLoop {
         let postponed: Vec<_> = postponed.map(|client| (client.id, client.token)).collect();
         for (id, token) in postponed {
             blocked::resume_woken(core, self.table, id);
-            if let Some(client) = core.clients.get_mut(token)
+            if let Some(client) = core.clients.get(token)
                 && matches!(client.blocked, Some(Blocked::Postponed))
             {
-                client.blocked = None;
+                core.clients.set_blocked_by_id(id, None);
                 self.enqueue(token);
             }
         }

@@ -17,6 +17,8 @@ mod http;
 mod limits;
 mod logs;
 mod pause;
+#[cfg(feature = "jemalloc")]
+mod peaks;
 mod process;
 mod program;
 mod protocol;

@@ -3,7 +3,9 @@
 //! Only the global allocator uses these blocks.
 //!
 //! Unmapping a long block takes milliseconds. A thread that must not stop for that long calls
-//! [`defer_unmapping`]. Its freed blocks are then collected, and another thread unmaps them.
+//! [`defer_unmapping`]. Its freed blocks are then collected, and another thread unmaps them. Until
+//! then, new allocations reuse these blocks, because the first write to a new page costs more than
+//! receiving its bytes from a socket.
 
 use std::cell::Cell;
 use std::ptr::{self, NonNull};
@@ -18,6 +20,8 @@ pub const PAGE_BYTES: usize = 4096;
 const STEP_BYTES: usize = 4 * 1024 * 1024;
 /// If this many bytes are already waiting to be unmapped, a freed block is unmapped immediately.
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Collected blocks are reused while they have at most this many bytes together.
+const REUSED_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// Total size of all blocks of the process.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
@@ -98,6 +102,18 @@ pub fn take_freed() -> Option<FreedBlocks> {
     Some(FreedBlocks(list))
 }
 
+/// Like [`take_freed`], but leaves blocks that may be reused.
+#[inline]
+pub fn take_surplus() -> Option<FreedBlocks> {
+    if waiting_bytes() > REUSED_BYTES_MAX { take_freed() } else { None }
+}
+
+/// Size of the collected blocks of the calling thread.
+#[inline]
+pub fn waiting_bytes() -> usize {
+    WAITING.get().bytes
+}
+
 /// Size of the blocks that the calling thread allocated, minus those that it freed.
 pub fn net_bytes() -> i64 {
     NET_BYTES.get()
@@ -122,9 +138,30 @@ fn count(before: usize, after: usize) {
     }
 }
 
-/// Allocates a block of `size` zero bytes. Returns null if the system refuses.
+/// Allocates a block of `size` bytes with any contents. Returns null if the system refuses.
 #[cold]
 pub fn allocate(size: usize) -> *mut u8 {
+    let list = WAITING.get();
+    if list.first.is_null() || list.bytes > REUSED_BYTES_MAX {
+        return allocate_zeroed(size);
+    }
+    // SAFETY: `list.first` starts with an initialised `Freed`, and is a mapping of `bytes` bytes.
+    // The block leaves the list, which was its only owner. A failed `resize` leaves it unchanged.
+    unsafe {
+        let Freed { next, bytes } = list.first.read();
+        WAITING.set(List { first: next, bytes: list.bytes - bytes });
+        count(0, bytes);
+        let block = resize(list.first.cast(), bytes, size);
+        if block.is_null() {
+            free(list.first.cast(), bytes);
+        }
+        block
+    }
+}
+
+/// Allocates a block of `size` zero bytes. Returns null if the system refuses.
+#[cold]
+pub fn allocate_zeroed(size: usize) -> *mut u8 {
     let bytes = rounded(size);
     let access = libc::PROT_READ | libc::PROT_WRITE;
     let kind = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
@@ -161,7 +198,7 @@ pub unsafe fn resize(block: *mut u8, old: usize, new: usize) -> *mut u8 {
     }
     #[cfg(not(target_os = "linux"))]
     {
-        let moved = allocate(new);
+        let moved = allocate_zeroed(new);
         if !moved.is_null() {
             // SAFETY: `block` and `moved` have room for the copied bytes. `block` was allocated for
             // `old` bytes, and the caller does not use it again.
@@ -232,6 +269,21 @@ mod tests {
         bytes.resize(BLOCK_BYTES_MIN, 7);
         assert!(bytes[..1000].iter().enumerate().all(|(n, &byte)| byte == n as u8));
         assert!(vec![0u8; BLOCK_BYTES_MIN + 1].iter().all(|&byte| byte == 0));
+    }
+
+    #[test]
+    fn a_collected_block_is_reused_unless_zeros_are_needed() {
+        let (_deferral, before) = (defer_unmapping(), net_bytes());
+        for size in [2, 2, 3, 1].map(|factor| factor * BLOCK_BYTES_MIN) {
+            let block = vec![1u8; size];
+            assert_eq!((waiting_bytes(), net_bytes() - before), (0, size as i64));
+            drop(block);
+            assert!(take_surplus().is_none());
+        }
+        let zeros = vec![0u8; REUSED_BYTES_MAX];
+        assert_eq!((waiting_bytes(), zeros[100]), (BLOCK_BYTES_MIN, 0));
+        drop(zeros);
+        assert!(take_surplus().is_some());
     }
 
     #[test]

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use super::{Kind, Pubsub, Topic};
+use super::{Kind, Name, Pubsub, Topic};
 use crate::base::glob;
 use crate::base::limits::{SHARED_OVERFLOW_BYTES_MIN, SHARED_PUSH_BYTES_MIN};
 use crate::clients::client::{Blocked, ClientFlags};
@@ -178,7 +178,7 @@ impl Clients {
     }
 
     /// Ends one subscription of this kind. Returns its name, and the same as `unsubscribe`.
-    pub fn unsubscribe_any(&mut self, client: &mut Client, kind: Kind) -> (Option<Bytes>, usize) {
+    pub fn unsubscribe_any(&mut self, client: &mut Client, kind: Kind) -> (Option<Name>, usize) {
         let name = self.pubsub_mut(client).unsubscribe_any(client.token, kind);
         (name, self.count_subscriptions(client).in_replies(kind))
     }
@@ -357,7 +357,8 @@ impl Clients {
 impl Pubsub {
     /// Iterates over the patterns that match a channel.
     fn matching<'a>(&'a self, channel: &'a [u8]) -> impl Iterator<Item = &'a Topic> {
-        let patterns = self.kinds[Kind::Pattern as usize].all.iter().map(|(_, topic)| topic);
-        patterns.filter(move |topic| glob::matches(&topic.name, channel))
+        let patterns = &self.kinds[Kind::Pattern as usize];
+        let matching = patterns.names.values().filter(move |name| glob::matches(name, channel));
+        matching.filter_map(|name| patterns.by_name.get(name))
     }
 }

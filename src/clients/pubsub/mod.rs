@@ -7,12 +7,12 @@
 
 mod deliver;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use bytes::Bytes;
-use slab::Slab;
-
+use crate::base::alloc::fitted_capacity;
 use crate::base::glob;
+use crate::data::hashtable::{Entry, Map};
 use crate::keyspace::Slot;
 
 pub(super) use deliver::Push;
@@ -53,23 +53,32 @@ impl Counts {
     }
 }
 
-/// The index of a topic among all topics of its kind.
+/// A newer topic has a higher ID than all existing topics of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct TopicId(u32);
+struct TopicId(u64);
+
+type Name = Arc<[u8]>;
 
 /// A channel or pattern with at least one subscriber.
 #[derive(Debug)]
 struct Topic {
-    name: Bytes,
+    id: TopicId,
+    name: Name,
     /// Tokens of the receivers, in any order.
     receivers: Vec<u32>,
+}
+
+impl Entry for Topic {
+    fn key(&self) -> &[u8] {
+        &self.name
+    }
 }
 
 /// All topics of one kind.
 #[derive(Debug, Default)]
 struct Topics {
-    by_name: HashMap<Bytes, TopicId>,
-    all: Slab<Topic>,
+    by_name: Map<Topic>,
+    names: BTreeMap<TopicId, Name>,
 }
 
 /// The subscriptions of one client. For each topic, it stores the client's index in the list of
@@ -88,28 +97,24 @@ pub struct Pubsub {
     /// The subscriptions of each client. The index is the token. `None` for a client without
     /// subscriptions.
     clients: Vec<Option<Box<ClientTopics>>>,
+    /// The number of clients with a subscription.
+    subscribers: usize,
     /// The shard channels, sorted by slot.
     slots: BTreeSet<(Slot, TopicId)>,
 }
 
 impl Topics {
-    fn find(&self, name: &[u8]) -> Option<TopicId> {
-        self.by_name.get(name).copied()
-    }
-
     fn receivers(&self, name: &[u8]) -> &[u32] {
-        self.find(name).map_or(&[], |id| &self.all[id.0 as usize].receivers)
+        self.by_name.get(name).map_or(&[], |topic| &topic.receivers)
     }
 
-    fn find_or_add(&mut self, name: &[u8]) -> TopicId {
-        if let Some(id) = self.find(name) {
-            return id;
-        }
-        let name = Bytes::copy_from_slice(name);
-        // There is never enough memory for more topics than fit into a `u32`.
-        let id = TopicId(self.all.insert(Topic { name: name.clone(), receivers: vec![] }) as u32);
-        self.by_name.insert(name, id);
-        id
+    fn find_or_add(&mut self, name: &[u8]) -> &mut Topic {
+        self.by_name.get_or_insert_with(name, || {
+            let id = TopicId(self.names.last_key_value().map_or(0, |(last, _)| last.0 + 1));
+            let name = Name::from(name);
+            self.names.insert(id, Arc::clone(&name));
+            Topic { id, name, receivers: Vec::new() }
+        })
     }
 }
 
@@ -129,9 +134,9 @@ impl Pubsub {
         if self.clients.len() <= token {
             self.clients.resize_with(token + 1, || None);
         }
-        let topics = &mut self.kinds[kind as usize];
-        let id = topics.find_or_add(name);
-        let topic = &mut topics.all[id.0 as usize];
+        let topic = self.kinds[kind as usize].find_or_add(name);
+        let id = topic.id;
+        self.subscribers += usize::from(self.clients[token].is_none());
         let own = self.clients[token].get_or_insert_default();
         let mine = &mut own.by_kind[kind as usize];
         if mine.contains_key(&id) {
@@ -148,17 +153,34 @@ impl Pubsub {
 
     /// Ends a subscription. Returns false if the subscription does not exist.
     fn unsubscribe(&mut self, token: usize, kind: Kind, name: &[u8]) -> bool {
-        match self.kinds[kind as usize].find(name) {
-            Some(id) => self.leave(token, kind, id).is_some(),
-            None => false,
+        let Some(topic) = self.kinds[kind as usize].by_name.get_mut(name) else { return false };
+        let Some(Some(own)) = self.clients.get_mut(token) else { return false };
+        let id = topic.id;
+        let Some(place) = own.by_kind[kind as usize].remove(&id) else { return false };
+        own.name_bytes -= name.len();
+        if own.is_empty() {
+            self.clients[token] = None;
+            self.subscribers -= 1;
         }
+        let receivers = &mut topic.receivers;
+        receivers.swap_remove(place as usize);
+        receivers.shrink_to(fitted_capacity(receivers.len(), receivers.capacity()));
+        if receivers.is_empty() {
+            self.remove_topic(kind, id, name);
+        } else if let Some(&moved) = receivers.get(place as usize)
+            && let Some(other) = &mut self.clients[moved as usize]
+        {
+            other.by_kind[kind as usize].insert(id, place);
+        }
+        true
     }
 
     /// Ends one subscription of this kind and returns the name of its topic. Returns `None` if the
     /// client has no subscription of this kind.
-    fn unsubscribe_any(&mut self, token: usize, kind: Kind) -> Option<Bytes> {
+    fn unsubscribe_any(&mut self, token: usize, kind: Kind) -> Option<Name> {
         let (&id, _) = self.topics_of(token)?.by_kind[kind as usize].first_key_value()?;
-        self.leave(token, kind, id)
+        let name = Arc::clone(&self.kinds[kind as usize].names[&id]);
+        self.unsubscribe(token, kind, &name).then_some(name)
     }
 
     /// Ends all subscriptions of a client.
@@ -168,44 +190,19 @@ impl Pubsub {
         }
     }
 
-    fn leave(&mut self, token: usize, kind: Kind, id: TopicId) -> Option<Bytes> {
-        let place = self.remove_from_client(token, kind, id)?;
-        let topics = &mut self.kinds[kind as usize];
-        let topic = &mut topics.all[id.0 as usize];
-        let name = topic.name.clone();
-        topic.receivers.swap_remove(place as usize);
-        let moved = topic.receivers.get(place as usize).copied();
-        if topic.receivers.is_empty() {
-            self.remove_topic(kind, id);
-        } else if let Some(moved) = moved
-            && let Some(other) = &mut self.clients[moved as usize]
-        {
-            other.by_kind[kind as usize].insert(id, place);
-        }
-        Some(name)
-    }
-
-    /// Removes a subscription from the client's own list. Returns the client's index in the topic's
-    /// list of receivers.
-    fn remove_from_client(&mut self, token: usize, kind: Kind, id: TopicId) -> Option<u32> {
-        let slot = self.clients.get_mut(token)?;
-        let own = slot.as_deref_mut()?;
-        let place = own.by_kind[kind as usize].remove(&id)?;
-        own.name_bytes -= self.kinds[kind as usize].all[id.0 as usize].name.len();
-        if own.is_empty() {
-            *slot = None;
-        }
-        Some(place)
-    }
-
     /// Removes a topic without receivers.
-    fn remove_topic(&mut self, kind: Kind, id: TopicId) {
+    fn remove_topic(&mut self, kind: Kind, id: TopicId, name: &[u8]) {
         let topics = &mut self.kinds[kind as usize];
-        let topic = topics.all.remove(id.0 as usize);
-        topics.by_name.remove(&topic.name);
+        topics.by_name.remove(name);
+        topics.names.remove(&id);
         if kind == Kind::Shard {
-            self.slots.remove(&(Slot::of_key(&topic.name), id));
+            self.slots.remove(&(Slot::of_key(name), id));
         }
+    }
+
+    /// Number of clients with a subscription.
+    pub(super) fn subscribers(&self) -> usize {
+        self.subscribers
     }
 
     pub fn subscriptions(&self, token: usize) -> impl Iterator<Item = (Kind, &[u8])> {
@@ -214,7 +211,7 @@ impl Pubsub {
                 .topics_of(token)
                 .into_iter()
                 .flat_map(move |s| s.by_kind[kind as usize].keys());
-            ids.map(move |id| (kind, &self.kinds[kind as usize].all[id.0 as usize].name[..]))
+            ids.map(move |id| (kind, &self.kinds[kind as usize].names[id][..]))
         };
         KINDS.into_iter().flat_map(topics)
     }
@@ -233,7 +230,7 @@ impl Pubsub {
     fn client_bytes(&self, token: usize) -> usize {
         // A subscription has one entry in the client's tree and one in the list of receivers. The
         // estimate assumes that tree nodes are about three quarters full.
-        const TOPIC_BYTES: usize = 16;
+        const TOPIC_BYTES: usize = 20;
         let Some(own) = self.topics_of(token) else { return 0 };
         let count = self.counts(token).total();
         size_of::<ClientTopics>() + count * TOPIC_BYTES + own.name_bytes
@@ -241,7 +238,7 @@ impl Pubsub {
 
     /// Number of channels or patterns that have a subscriber.
     pub fn len(&self, kind: Kind) -> usize {
-        self.kinds[kind as usize].all.len()
+        self.kinds[kind as usize].by_name.len()
     }
 
     /// Number of subscribers to a channel.
@@ -256,22 +253,21 @@ impl Pubsub {
         kind: Kind,
         pattern: Option<&'a [u8]>,
     ) -> impl Iterator<Item = &'a [u8]> {
-        let names = self.kinds[kind as usize].all.iter().map(|(_, topic)| &topic.name[..]);
+        let names = self.kinds[kind as usize].names.values().map(|name| &name[..]);
         names.filter(move |name| pattern.is_none_or(|pattern| glob::matches(pattern, name)))
     }
 
     /// Ends all subscriptions to one shard channel of a slot. Returns the channel and its
     /// subscribers, or `None` if the slot has no channel.
-    fn drop_channel_of(&mut self, slot: Slot) -> Option<(Bytes, Vec<u32>)> {
+    fn drop_channel_of(&mut self, slot: Slot) -> Option<(Name, Vec<u32>)> {
         let from = (slot, TopicId(0));
         let &(_, id) = self.slots.range(from..).next().filter(|(found, _)| *found == slot)?;
-        let topic = &mut self.kinds[Kind::Shard as usize].all[id.0 as usize];
-        let receivers = std::mem::take(&mut topic.receivers);
-        let name = topic.name.clone();
-        for &token in &receivers {
-            self.remove_from_client(token as usize, Kind::Shard, id);
+        let topics = &self.kinds[Kind::Shard as usize];
+        let name = Arc::clone(&topics.names[&id]);
+        let receivers = topics.receivers(&name).to_vec();
+        for &token in receivers.iter().rev() {
+            self.unsubscribe(token as usize, Kind::Shard, &name);
         }
-        self.remove_topic(Kind::Shard, id);
         Some((name, receivers))
     }
 }

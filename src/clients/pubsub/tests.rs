@@ -1,6 +1,8 @@
 //! Tests of the subscriptions without messages: the lists of receivers, clients that disconnect,
 //! and slots.
 
+use proptest::prelude::*;
+
 use super::*;
 
 fn subscribed(entries: &[(usize, Kind, &str)]) -> Pubsub {
@@ -17,10 +19,10 @@ fn check(pubsub: &Pubsub) {
     let mut places = 0;
     for kind in KINDS {
         let topics = &pubsub.kinds[kind as usize];
-        assert_eq!(topics.by_name.len(), topics.all.len());
-        for (index, topic) in &topics.all {
-            let id = TopicId(index as u32);
-            assert_eq!(topics.find(&topic.name), Some(id));
+        assert_eq!(topics.by_name.len(), topics.names.len());
+        for topic in topics.by_name.iter() {
+            let id = topic.id;
+            assert_eq!(topics.names[&id], topic.name);
             assert!(!topic.receivers.is_empty());
             for (place, token) in topic.receivers.iter().enumerate() {
                 let own = pubsub.topics_of(*token as usize).unwrap();
@@ -30,6 +32,7 @@ fn check(pubsub: &Pubsub) {
         }
     }
     let clients = pubsub.clients.iter().flatten();
+    assert_eq!(pubsub.subscribers(), clients.clone().count());
     assert_eq!(places, clients.flat_map(|s| &s.by_kind).map(BTreeMap::len).sum::<usize>());
     assert_eq!(pubsub.slots.len(), pubsub.len(Kind::Shard));
 }
@@ -114,4 +117,30 @@ fn names_are_filtered_by_pattern() {
     assert_eq!(names(None), [&b"foo"[..], b"bar"]);
     assert_eq!(names(Some(b"f*")), [&b"foo"[..]]);
     assert_eq!(pubsub.names(Kind::Shard, None).count(), 0);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+    #[test]
+    fn behaves_like_a_set(
+        steps in prop::collection::vec((0..16, 0..5usize, 0..3usize, 0..20u8), 0..400),
+    ) {
+        let (mut pubsub, mut model) = (Pubsub::default(), BTreeSet::new());
+        for (step, token, index, name) in steps {
+            let (kind, it) = (KINDS[index], (token, index, name));
+            match step {
+                0 => {
+                    pubsub.forget(token);
+                    model.retain(|&(other, _, _)| other != token);
+                }
+                1..6 => assert_eq!(pubsub.unsubscribe(token, kind, &[name]), model.remove(&it)),
+                _ => assert_eq!(pubsub.subscribe(token, kind, &[name]), model.insert(it)),
+            }
+        }
+        check(&pubsub);
+        let found = (0..5).flat_map(|token| {
+            pubsub.subscriptions(token).map(move |(kind, name)| (token, kind as usize, name[0]))
+        });
+        assert_eq!(found.collect::<BTreeSet<_>>(), model);
+    }
 }

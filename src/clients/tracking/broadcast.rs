@@ -21,8 +21,8 @@ struct Group {
 #[derive(Debug, Default)]
 pub(super) struct Prefixes {
     groups: BTreeMap<Box<[u8]>, Group>,
-    /// Whether any prefix has changed keys.
-    has_changed: bool,
+    /// The prefixes that have got changed keys. Some may have been removed since.
+    changed: BTreeSet<Box<[u8]>>,
 }
 
 impl Prefixes {
@@ -65,8 +65,10 @@ impl Prefixes {
         {
             let common = prefix.iter().zip(key).take_while(|(a, b)| a == b).count();
             if common == prefix.len() {
+                if group.changed.is_empty() {
+                    self.changed.insert(prefix.clone());
+                }
                 group.changed.insert(key.into(), by);
-                self.has_changed = true;
                 up_to = Excluded(&key[..common]);
             } else {
                 // A matching prefix longer than `common` would have been found before this prefix.
@@ -78,19 +80,20 @@ impl Prefixes {
     /// Whether a key that matches a prefix has changed.
     #[inline]
     pub(super) fn has_changed(&self) -> bool {
-        self.has_changed
+        !self.changed.is_empty()
     }
 
     /// Removes the changed keys of each prefix, and returns them with the clients of the prefix.
     pub(super) fn take_changed(&mut self) -> Vec<(Vec<ClientId>, ChangedKeys)> {
-        self.has_changed = false;
-        let groups = self.groups.values_mut().filter(|group| !group.changed.is_empty());
-        groups
-            .map(|group| {
-                let clients = group.clients.iter().copied().collect();
-                (clients, std::mem::take(&mut group.changed))
-            })
-            .collect()
+        let mut taken = Vec::new();
+        while let Some(prefix) = self.changed.pop_first() {
+            if let Some(Group { clients, changed }) = self.groups.get_mut(&prefix)
+                && !changed.is_empty()
+            {
+                taken.push((clients.iter().copied().collect(), std::mem::take(changed)));
+            }
+        }
+        taken
     }
 }
 

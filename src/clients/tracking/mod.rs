@@ -104,7 +104,7 @@ impl Client {
 }
 
 impl ClientTracking {
-    pub fn heap_bytes(&self) -> usize {
+    fn heap_bytes(&self) -> usize {
         let prefixes = match &self.mode {
             TrackingMode::Broadcast(prefixes) => prefixes.iter().map(|p| p.len() + 32).sum(),
             _ => 0,
@@ -170,13 +170,14 @@ impl Clients {
         keyspace: &mut Keyspace,
         mut settings: ClientTracking,
     ) {
+        if let TrackingMode::Broadcast(prefixes) = &settings.mode {
+            prefixes.iter().for_each(|prefix| self.tracking.prefixes.add(prefix, client.id));
+        }
         match client.tracking.take().map(|old| old.mode) {
             None => self.tracking.clients += 1,
             Some(old) => settings.mode.inherit(old),
         }
-        if let TrackingMode::Broadcast(prefixes) = &settings.mode {
-            prefixes.iter().for_each(|prefix| self.tracking.prefixes.add(prefix, client.id));
-        }
+        client.tracking_bytes = settings.heap_bytes();
         client.tracking = Some(Box::new(settings));
         keyspace.set_noting_modified(true);
     }
@@ -189,6 +190,7 @@ impl Clients {
             prefixes.iter().for_each(|prefix| self.tracking.prefixes.remove(prefix, client.id));
         }
         self.tracking.clients -= 1;
+        client.tracking_bytes = 0;
         keyspace.set_noting_modified(self.tracking.is_in_use());
     }
 
@@ -244,7 +246,8 @@ impl TrackingMode {
                 *caching = was;
             }
             (TrackingMode::Broadcast(prefixes), TrackingMode::Broadcast(old)) => {
-                prefixes.extend(old);
+                let added = std::mem::replace(prefixes, old);
+                prefixes.extend(added);
             }
             _ => {}
         }

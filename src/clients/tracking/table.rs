@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use super::bucket::{Added, Bucket, KEY_BYTES_MAX};
+use crate::base::alloc::fitted_capacity;
 use crate::base::hash::hash;
 use crate::base::rng::Rng;
 use crate::clients::ClientId;
@@ -275,9 +276,7 @@ impl TrackingTable {
         if let Some(last) = self.buckets.pop().flatten() {
             Bucket::append(&mut self.buckets[parent], last.encoded());
         }
-        if self.buckets.capacity() > 4 * self.buckets.len() {
-            self.buckets.shrink_to(2 * self.buckets.len());
-        }
+        self.buckets.shrink_to(fitted_capacity(self.buckets.len(), self.buckets.capacity()));
     }
 }
 

@@ -10,12 +10,15 @@ mod stats;
 
 use bitflags::bitflags;
 
+use crate::clients::Client;
 use crate::clients::client::ClientFlags;
-use crate::clients::{Client, ClientTotals};
 use crate::core::Core;
 use crate::memory::DbOverhead;
 use crate::observe::fields::Fields;
 pub use server::cluster_fields;
+
+/// Room for the text of the default sections.
+const TEXT_BYTES: usize = 8 * 1024;
 
 bitflags! {
     /// Sections of INFO.
@@ -51,7 +54,7 @@ bitflags! {
 /// The figures that are summed over all clients or databases, or that depend on the asking client.
 #[derive(Default)]
 struct Totals {
-    clients: ClientTotals,
+    clients_bytes: usize,
     dbs: Vec<DbOverhead>,
     /// The port of the asking client, if that is a port of Sentinel.
     sentinel_port: Option<u16>,
@@ -120,26 +123,25 @@ impl Core {
         let sentinel_port =
             sentinel.map(|it| self.ports.sentinel[usize::from(it.is(ClientFlags::TLS))]);
         let mut totals = Totals { sentinel_port, ..Totals::default() };
-        if sections.intersects(Sections::CLIENTS | Sections::MEMORY) {
-            totals.clients = self.clients.count_totals(running);
-        }
         if sections.contains(Sections::MEMORY) {
-            totals.dbs = DbOverhead::count(&self.keyspace);
+            totals.clients_bytes = self.clients.memory(running);
+            totals.dbs = self.memory.dbs(&self.keyspace);
         }
-        let texts = sections.selected().map(|(_, title, fill)| {
-            let mut fields = Fields::default();
+        let mut text = String::with_capacity(TEXT_BYTES);
+        let mut fields = Fields::default();
+        for (_, title, fill) in sections.selected() {
+            text.extend([if text.is_empty() { "# " } else { "\r\n# " }, title, "\r\n"]);
             fill(self, &totals, &mut fields);
-            format!("# {title}\r\n{fields}")
-        });
-        texts.collect::<Vec<_>>().join("\r\n")
+            fields.drain_into(&mut text);
+        }
+        text
     }
 
-    /// Returns the fields of the given sections. This takes little time even with many clients and
-    /// slots, because the totals of clients and databases are those that the cron saw last.
-    pub fn recent_info(&self, sections: Sections) -> Fields {
+    /// Returns the fields of the given sections.
+    pub fn info_fields(&self, sections: Sections) -> Fields {
         let totals = Totals {
-            clients: self.clients.totals(),
-            dbs: self.memory.dbs().to_vec(),
+            clients_bytes: self.clients.memory(None),
+            dbs: self.memory.dbs(&self.keyspace),
             sentinel_port: None,
         };
         let mut fields = Fields::default();

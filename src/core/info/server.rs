@@ -77,18 +77,18 @@ fn printable(text: &str) -> String {
     }
 }
 
-pub(super) fn clients(core: &Core, totals: &Totals, fields: &mut Fields) {
+pub(super) fn clients(core: &Core, _: &Totals, fields: &mut Fields) {
     let peaks = core.stats.largest_buffers();
     fields.add("connected_clients", core.clients.len() - core.replication.sessions().len());
     fields.add("cluster_connections", core.cluster_connections());
     fields.add("maxclients", core.config.maxclients);
     fields.add("client_recent_max_input_buffer", peaks.input_bytes);
     fields.add("client_recent_max_output_buffer", peaks.output_bytes);
-    fields.add("blocked_clients", totals.clients.blocked);
+    fields.add("blocked_clients", core.clients.blocked());
     let (awaited, awaited_to_go) = core.keyspace.awaited_keys();
     fields.add("tracking_clients", core.clients.tracking().clients());
     let (watching, watched) = core.keyspace.watch_totals();
-    fields.add("pubsub_clients", totals.clients.subscribed);
+    fields.add("pubsub_clients", core.clients.subscribers());
     fields.add("watching_clients", watching);
     fields.add("clients_in_timeout_table", core.clients.deadline_count());
     fields.add("total_watched_keys", watched);

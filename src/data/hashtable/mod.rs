@@ -20,6 +20,7 @@
 #![allow(unsafe_code)]
 
 mod chain;
+mod map;
 mod random;
 mod relocate;
 mod segments;
@@ -33,6 +34,7 @@ use std::ptr::NonNull;
 use arrayvec::ArrayVec;
 
 use chain::{BUCKET_SLOTS, Chain, Tag, hash_of};
+pub use map::Map;
 use segments::{BUCKETS_MAX, Segments};
 pub use walk::{Iter, SCAN_BATCH, Stats, position_of};
 

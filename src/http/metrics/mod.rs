@@ -33,7 +33,7 @@ pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> Response 
 /// that returns this figure.
 pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -> Vec<u8> {
     // Errors and percentiles come from `Stats`, because INFO shows them with less detail.
-    let fields = core.recent_info(Sections::all() - Sections::ERRORSTATS - Sections::LATENCYSTATS);
+    let fields = core.info_fields(Sections::all() - Sections::ERRORSTATS - Sections::LATENCYSTATS);
     let mut sheet = Sheet::new(is_openmetrics);
     sheet.single("up", Kind::Gauge, "Whether the node answers", 1);
     let started_s = core.identity.started.unix_s();

@@ -43,7 +43,7 @@ fn keys_are_served_as_they_became_ready_and_clients_as_they_came() {
     waiting.stop(B);
     assert_eq!(served(&mut waiting, list), Some(("y".into(), vec![A])));
     waiting.stop(A);
-    assert!(waiting.is_empty() && waiting.queues.is_empty() && waiting.index[0].is_empty());
+    assert!(waiting.is_empty() && waiting.places.is_empty() && waiting.queues[0].is_empty());
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn memory_of_a_command_with_many_keys_is_freed() {
     waiting.key_is(0, b"7", Type::List);
     waiting.key_is(0, b"8", Type::List);
     waiting.stop(B);
-    assert!(waiting.queues.capacity() <= QUEUES_KEPT && waiting.index[0].capacity() == 0);
+    assert!(waiting.places.is_empty() && waiting.queues[0].heap_bytes() == 0);
     assert_eq!(served(&mut waiting, Some(Type::List)), Some(("7".into(), vec![])));
     assert!(!waiting.has_ready());
 }

@@ -264,7 +264,7 @@ impl Link {
         let synced = env.synced.unwrap_or(u64::MAX);
         match self.stage {
             Stage::Clearing if open_import(facts, env)? => {
-                env.clients.by_id_mut(self.client).into_iter().for_each(|it| it.blocked = None);
+                env.clients.set_blocked_by_id(self.client, None);
                 env.actions.push(Action::Resume(self.client));
                 self.stage = Stage::Receiving;
             }

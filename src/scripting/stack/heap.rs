@@ -76,7 +76,7 @@ impl Heap {
 
     #[cold]
     fn check(&self, bytes: usize) -> bool {
-        // Freed blocks wait for the end of the turn. They do not count as used, but hold memory.
+        // Freed blocks wait for reuse. They do not count as used, but hold memory.
         let _ = crate::base::alloc::take_freed();
         let room = match &*self.limits.borrow() {
             _ if bytes > SCRIPT_BLOCK_BYTES_MAX => None,

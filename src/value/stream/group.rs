@@ -19,11 +19,20 @@ use crate::data::stream::Id;
 /// The time of an event that has never happened.
 pub const NEVER: i64 = -1;
 
-/// Identifies a consumer in its group, as long as the consumer exists.
+/// The table of consumers is compacted when less than `1 / SPARSE_PART` of it is used.
+const SPARSE_PART: usize = 64;
+/// With more pending entries, giving consumers new IDs could stop the event loop for too long.
+const RENUMBERED_PENDING_MAX: usize = 16_384;
+
+/// Identifies a consumer in its group, until any consumer of the group is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConsumerId(NonZeroU32);
 
 impl ConsumerId {
+    fn at(index: usize) -> Self {
+        ConsumerId(NonZeroU32::MIN.saturating_add(index as u32))
+    }
+
     fn index(self) -> usize {
         self.0.get() as usize - 1
     }
@@ -182,7 +191,7 @@ impl Group {
             active_time: NEVER,
             pending: IdMap::default(),
         };
-        let id = ConsumerId(NonZeroU32::MIN.saturating_add(self.consumers.insert(consumer) as u32));
+        let id = ConsumerId::at(self.consumers.insert(consumer));
         self.by_name.insert(name.into(), id);
         Some(id)
     }
@@ -196,7 +205,24 @@ impl Group {
                 order.remove(&pending.rank(id));
             }
         }
+        if self.consumers.len() < self.consumers.capacity() / SPARSE_PART
+            && self.pending.len() <= RENUMBERED_PENDING_MAX
+        {
+            self.compact_consumers();
+        }
         Some(consumer.pending.len())
+    }
+
+    fn compact_consumers(&mut self) {
+        self.consumers.compact(|consumer, _, index| {
+            let moved = ConsumerId::at(index);
+            *self.by_name.get_mut(&consumer.name).expect("each consumer has its name") = moved;
+            for (id, _) in consumer.pending.iter() {
+                let pending = *self.pending.get(id).expect("the group has each pending entry");
+                self.pending.insert(id, Pending { consumer: Some(moved), ..pending });
+            }
+            true
+        });
     }
 
     // ---- pending entries
