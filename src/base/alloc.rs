@@ -638,7 +638,7 @@ mod system {
         Deferral(())
     }
 
-    pub fn take_surplus() -> Option<FreedBlocks> {
+    pub fn take_surplus(_budget_bytes: u64) -> Option<FreedBlocks> {
         None
     }
 

@@ -268,7 +268,7 @@ fn release_memory(core: &mut Core) {
     if !garbage.is_empty() {
         core.reclaimer.drop_later(garbage);
     }
-    if let Some(blocks) = alloc::take_surplus() {
+    if let Some(blocks) = alloc::take_surplus(core.memory.budget().limit_bytes) {
         core.reclaimer.drop_later(blocks);
     }
 }

@@ -22,6 +22,9 @@ const STEP_BYTES: usize = 4 * 1024 * 1024;
 const WAITING_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Collected blocks are reused while they have at most this many bytes together.
 const REUSED_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Short allocations cannot use collected blocks. So in a small container, these blocks may only
+/// take `budget / REUSED_PART` bytes.
+const REUSED_PART: u64 = 32;
 
 /// Total size of all blocks of the process.
 static MAPPED: AtomicUsize = AtomicUsize::new(0);
@@ -102,10 +105,14 @@ pub fn take_freed() -> Option<FreedBlocks> {
     Some(FreedBlocks(list))
 }
 
-/// Like [`take_freed`], but leaves blocks that may be reused.
+/// Like [`take_freed`], but leaves blocks that may be reused. `budget_bytes` is the memory that
+/// the process may have.
 #[inline]
-pub fn take_surplus() -> Option<FreedBlocks> {
-    if waiting_bytes() > REUSED_BYTES_MAX { take_freed() } else { None }
+pub fn take_surplus(budget_bytes: u64) -> Option<FreedBlocks> {
+    let bytes = waiting_bytes();
+    let stay =
+        bytes == 0 || bytes <= REUSED_BYTES_MAX && bytes as u64 <= budget_bytes / REUSED_PART;
+    if stay { None } else { take_freed() }
 }
 
 /// Size of the collected blocks of the calling thread.
@@ -278,12 +285,14 @@ mod tests {
             let block = vec![1u8; size];
             assert_eq!((waiting_bytes(), net_bytes() - before), (0, size as i64));
             drop(block);
-            assert!(take_surplus().is_none());
+            assert!(take_surplus(u64::MAX).is_none());
         }
         let zeros = vec![0u8; REUSED_BYTES_MAX];
         assert_eq!((waiting_bytes(), zeros[100]), (BLOCK_BYTES_MIN, 0));
         drop(zeros);
-        assert!(take_surplus().is_some());
+        assert!(take_surplus(u64::MAX).is_some());
+        drop(vec![1u8; BLOCK_BYTES_MIN]);
+        assert!(take_surplus(64 << 20).is_some());
     }
 
     #[test]
