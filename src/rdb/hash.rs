@@ -126,7 +126,7 @@ pub(super) fn read_expiring(source: &mut impl Source, limits: ReadLimits) -> Res
             expiries.push((field.clone(), at_ms.ok_or(Corrupt::Elements)?));
         }
     }
-    finish_expiring(hash, expiries)
+    Ok(finish(hash)?.with_expiries(&expiries))
 }
 
 /// Reads Valkey's hash with fields that expire: the number of fields, then the name, value and
@@ -151,15 +151,7 @@ pub(super) fn read_of_valkey(
             expiries.push((field.clone(), at_ms.clamp(EXPIRIES_MS.start, EXPIRIES_MS.end - 1)));
         }
     }
-    finish_expiring(hash, expiries)
-}
-
-fn finish_expiring(hash: Builder, expiries: Vec<(Vec<u8>, i64)>) -> Result<Hash, Corrupt> {
-    let mut hash = finish(hash)?;
-    for (field, at_ms) in expiries {
-        hash.set_expiry(&field, Some(at_ms));
-    }
-    Ok(hash)
+    Ok(finish(hash)?.with_expiries(&expiries))
 }
 
 /// Reads the earliest expiry, then a listpack of (field, value, expiry) triplets. The earliest

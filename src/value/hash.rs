@@ -477,7 +477,7 @@ impl Hash {
     /// whether the field exists.
     pub fn set_expiry(&mut self, field: &[u8], expire_at: Option<i64>) -> bool {
         if let (Repr::Listpack(pairs), Some(_)) = (self.repr(), expire_at) {
-            *self = Hash::of_triplets(Triplets::of_pairs(pairs));
+            *self = Hash::of_triplets(Triplets::of_pairs(pairs, &[]));
         }
         match self.repr_mut() {
             Repr::Listpack(pairs) => pairs.find(field, 1).is_some(),
@@ -490,6 +490,18 @@ impl Hash {
             }
             Repr::Table(fields) => fields.set_expiry(field, expire_at),
         }
+    }
+
+    /// Gives expiries to some fields of a hash that a [`Builder`] has made. The fields must have
+    /// the order in which they were pushed.
+    pub fn with_expiries(mut self, expiries: &[(Vec<u8>, i64)]) -> Hash {
+        if let (Repr::Listpack(pairs), [_, ..]) = (self.repr(), expiries) {
+            return Hash::of_triplets(Triplets::of_pairs(pairs, expiries));
+        }
+        for (field, at_ms) in expiries {
+            self.set_expiry(field, Some(*at_ms));
+        }
+        self
     }
 
     /// Removes fields that expired before `now_ms`, but at most `max`. Returns their names.

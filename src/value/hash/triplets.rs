@@ -19,16 +19,28 @@ pub(super) struct Triplets(Listpack);
 pub(super) type Triplet<'a> = (Element<'a>, Element<'a>, Option<i64>);
 
 impl Triplets {
-    /// Converts a listpack of alternating fields and values. No field gets an expiry.
-    pub(super) fn of_pairs(pairs: &Listpack) -> Self {
-        let mut triplets = Listpack::new();
-        let mut digits = itoa::Buffer::new();
-        let mut elements = pairs.iter();
+    /// Converts a listpack of alternating fields and values. `expiries` names some of these fields,
+    /// in the same order.
+    pub(super) fn of_pairs(pairs: &Listpack, expiries: &[(Vec<u8>, i64)]) -> Self {
+        let (mut elements, mut expiries) = (pairs.iter(), expiries.iter().peekable());
+        let mut all = Vec::with_capacity(pairs.len() / 2);
         while let (Some(field), Some(value)) = (elements.next(), elements.next()) {
-            triplets.push_back(field.bytes(&mut digits));
-            triplets.push_back(value.bytes(&mut digits));
-            triplets.push_back(b"0");
+            let expiry = expiries.next_if(|(name, _)| field.eq_bytes(name));
+            all.push((field, value, expiry.map(|&(_, at_ms)| at_ms)));
         }
+        assert!(expiries.next().is_none(), "the expiries have the order of the fields");
+        all.sort_by_key(|&(_, _, expiry)| expiry.unwrap_or(i64::MAX));
+        let mut triplets = Listpack::new();
+        triplets.append(|out| {
+            for &(field, value, expiry) in &all {
+                for element in [field, value, Element::Int(expiry.unwrap_or(0))] {
+                    match element {
+                        Element::Int(n) => out.push_int(n),
+                        text => out.push(text.bytes(&mut itoa::Buffer::new())),
+                    }
+                }
+            }
+        });
         Triplets(triplets)
     }
 
@@ -122,14 +134,19 @@ impl Triplets {
 
     /// Returns the first field that expires after `at_ms` or has no expiry.
     fn first_after(&self, at_ms: i64) -> Option<Cursor> {
-        let mut cursor = self.0.first();
-        while let Some(field) = cursor {
-            if self.at(field)?.1.is_none_or(|later| later > at_ms) {
+        let is_later = |expiry| expiry_of(self.0.at(expiry)).is_none_or(|later| later > at_ms);
+        // With one time to live for all fields, each new expiry is the latest.
+        if !is_later(self.0.last()?) {
+            return None;
+        }
+        let mut field = self.0.first()?;
+        loop {
+            let expiry = field.skip(&self.0, STRIDE - 1)?;
+            if is_later(expiry) {
                 return Some(field);
             }
-            cursor = field.skip(&self.0, STRIDE);
+            field = expiry.next(&self.0)?;
         }
-        None
     }
 
     /// Replaces the value of the field at a cursor.
