@@ -129,10 +129,10 @@ fn commands_that_scripts_cannot_call() {
         ("'get'", "ERR Wrong number of args calling Redis command from script"),
         ("'subscribe', 'c'", "ERR This Redis command is not allowed from script"),
         ("'eval', 'return 1', 0", "ERR This Redis command is not allowed from script"),
-        ("'xread', 'block', 0, 'streams', 's', '$'", "ERR xread command is not allowed with BLOCK"),
     ] {
         assert!(pcall(command).starts_with(&format!("(error) {words}")), "{command}");
     }
+    assert_eq!(pcall("'xread', 'block', 0, 'streams', 's', '$'"), "(nil)");
     let mut read_only = |text: &str| client.call(&["EVAL_RO", text, "0"]).to_string();
     let no_writes = "(error) ERR Write commands are not allowed from read-only scripts.";
     assert!(read_only("return redis.call('set', 'k', 'v')").starts_with(no_writes));
