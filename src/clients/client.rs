@@ -72,6 +72,8 @@ bitflags! {
         const HELD_MESSAGES = 1 << 23;
         /// The client is connected to `sentinel-port` or `sentinel-tls-port`.
         const SENTINEL = 1 << 24;
+        /// The client is connected to `standalone-port` or `standalone-tls-port`.
+        const STANDALONE = 1 << 25;
         /// A replica outside of a cluster replies REDIRECT to this client (CLIENT CAPA).
         const FOLLOWS_REDIRECT = 1 << 26;
         /// In `import-mode`, the client sees expired keys (CLIENT IMPORT-SOURCE).
@@ -80,6 +82,8 @@ bitflags! {
         const IMPORTER = 1 << 29;
         /// The client is the connection to the target of an atomic slot migration.
         const EXPORTER = 1 << 30;
+        /// The client is a link of another node, and acts for the clients of its standalone port.
+        const FORWARDED = 1 << 31;
     }
 }
 
@@ -313,6 +317,12 @@ impl Client {
     /// have the same effect again, whatever the limits and the clock of this node say.
     pub fn replays(&self) -> bool {
         self.is_obeyed() || self.is(ClientFlags::IMPORTER)
+    }
+
+    /// Whether the request has come through a standalone port, of this node or of another.
+    #[inline]
+    pub fn sees_one_server(&self) -> bool {
+        self.is(ClientFlags::STANDALONE | ClientFlags::FORWARDED)
     }
 
     /// Creates a client that is not authenticated.

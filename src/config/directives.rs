@@ -486,6 +486,11 @@ directives! {
     cluster_auto_balance: bool = false => row("cluster-auto-balance", ());
     /// Whether the slots of a shard that has lost all its data go on without their keys.
     cluster_replace_lost_shards: bool = false => row("cluster-replace-lost-shards", ());
+    /// TCP port on which a cluster or a group looks like one standalone server. 0 disables it.
+    standalone_port: u16 = 0 => row("standalone-port", plain(0, 65535)).immutable().hidden();
+    /// The same with TLS.
+    standalone_tls_port: u16 = 0 =>
+        row("standalone-tls-port", plain(0, 65535)).immutable().hidden();
     /// The name of the group of nodes that clients see as one standalone server.
     failover_group: Option<Vec<u8>> = None =>
         row("failover-group", Text::checked(checks::group_name)).immutable().hidden();

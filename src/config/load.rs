@@ -162,6 +162,10 @@ impl Config {
         if !self.cluster_seeds.is_empty() && !has_bus {
             return Some("cluster-seeds needs cluster-enabled yes, or failover-group");
         }
+        let standalone_ports = [self.standalone_port, self.standalone_tls_port];
+        if (standalone_ports != [0; 2] || self.startup.any_standalone_port) && !has_bus {
+            return Some("standalone-port needs cluster-enabled yes, or failover-group");
+        }
         if self.cluster_bootstrap_nodes > 0 && self.cluster_seeds.is_empty() {
             return Some("cluster-bootstrap-nodes needs cluster-seeds, which names the nodes");
         }

@@ -103,6 +103,14 @@ impl Config {
         self
     }
 
+    /// Lets the cluster or the group look like one server on this TCP port, like the directive
+    /// `standalone-port`. 0 chooses any free port.
+    pub fn standalone_port(mut self, port: u16) -> Self {
+        self.standalone_port = port;
+        self.startup.any_standalone_port = port == 0;
+        self
+    }
+
     /// Listens on these addresses, like the directive `bind`. By default, an embedded node listens
     /// on 127.0.0.1. `["0.0.0.0"]` means all IPv4 addresses.
     pub fn bind<A: AsRef<str>>(mut self, addresses: impl IntoIterator<Item = A>) -> Self {

@@ -59,6 +59,8 @@ pub struct Startup {
     pub any_http_port: bool,
     /// Whether sentinel-port 0 chooses any free port. For embedded nodes.
     pub any_sentinel_port: bool,
+    /// Whether standalone-port 0 chooses any free port. For embedded nodes.
+    pub any_standalone_port: bool,
     /// Whether to listen on the addresses of `bind`, even if `bind` has its default value. If
     /// false, the node listens on 127.0.0.1 only. False for an embedded node that does not set
     /// `bind`.

@@ -21,7 +21,7 @@ impl Config {
         };
         let secrets = if self.has_bus() { self.accepted_secrets() } else { Vec::new() };
         Settings {
-            has_port: self.tls_port != 0 || self.sentinel_tls_port != 0,
+            has_port: [self.tls_port, self.sentinel_tls_port, self.standalone_tls_port] != [0; 3],
             replication: self.tls_replication,
             cluster: self.tls_cluster,
             cluster_secrets: secrets.into_iter().map(|it| it.map(<[u8]>::to_vec)).collect(),

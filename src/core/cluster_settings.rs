@@ -26,12 +26,24 @@ pub struct Ports {
     pub bus: u16,
     /// `sentinel-port` and `sentinel-tls-port`.
     pub sentinel: [u16; 2],
+    /// `standalone-port` and `standalone-tls-port`.
+    pub standalone: [u16; 2],
 }
 
 impl Ports {
     /// Whether an address of this node is on a port of Sentinel.
     pub fn is_sentinel(&self, address: SocketAddr) -> bool {
         self.sentinel.contains(&address.port())
+    }
+
+    /// Whether an address of this node is on a standalone port.
+    pub fn is_standalone(&self, address: SocketAddr) -> bool {
+        self.standalone.contains(&address.port())
+    }
+
+    /// Whether an address for clients belongs to `port` or `tls-port`.
+    pub fn is_ordinary(&self, address: SocketAddr) -> bool {
+        !self.is_sentinel(address) && !self.is_standalone(address)
     }
 }
 

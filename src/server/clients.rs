@@ -192,10 +192,14 @@ impl EventLoop {
             return refuse(new, PROTECTED);
         }
         core.stats.connections_received += 1;
-        let is_sentinel = matches!(new.local, Address::Tcp(at) if core.ports.is_sentinel(at));
+        let port = match new.local {
+            Address::Tcp(at) if core.ports.is_sentinel(at) => ClientFlags::SENTINEL,
+            Address::Tcp(at) if core.ports.is_standalone(at) => ClientFlags::STANDALONE,
+            _ => ClientFlags::empty(),
+        };
         if let Some(token) = self.add_connection(core, new) {
             if let Some(client) = core.clients.get_mut(token) {
-                client.flags.set(ClientFlags::SENTINEL, is_sentinel);
+                client.flags |= port;
             }
             self.charge_preauth(core, token);
             self.note_kernel_growth(core);

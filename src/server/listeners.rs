@@ -1,6 +1,6 @@
 //! Binds the listening sockets. The node listens on each address of `bind`, with one socket for
-//! each of these ports: `port`, `tls-port`, `cluster-port`, `http-port`, `sentinel-port` and
-//! `sentinel-tls-port`. `unixsocket` adds one more socket.
+//! each of these ports: `port`, `tls-port`, `cluster-port`, `http-port`, `sentinel-port`,
+//! `standalone-port`, and the TLS ports of the last two. `unixsocket` adds one more socket.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -18,14 +18,14 @@ impl EventLoop {
     pub(super) fn relisten(&mut self, core: &mut Core) -> io::Result<()> {
         drop(self.listeners.take());
         let mut bound = bind_all(&core.config)?;
-        bound.append(&mut bind_sentinel(core)?);
+        bound.append(&mut bind_special(core)?);
         self.use_listeners(core, bound)
     }
 
     /// Replaces the listeners for TLS, because tls-port has changed.
     pub(super) fn relisten_tls(&mut self, core: &mut Core) -> io::Result<()> {
         let mut kept = self.listeners.take();
-        kept.retain(|listener| !listener.is_tls() || is_sentinel(listener, core));
+        kept.retain(|listener| !listener.is_tls() || is_special(listener, core));
         let bound = bind_tls(&core.config).map(|bound| kept.extend(bound));
         self.use_listeners(core, kept).and(bound)
     }
@@ -67,25 +67,42 @@ fn bind_tls(config: &Config) -> io::Result<Vec<Listener>> {
     Ok(bound.into_iter().map(Listener::Tls).collect())
 }
 
-/// Binds the ports of Sentinel, and notes them in `core`. A port that was chosen freely stays.
-pub fn bind_sentinel(core: &mut Core) -> io::Result<Vec<Listener>> {
-    let (config, ports) = (&core.config, &mut core.ports.sentinel);
+/// Binds the ports of Sentinel and the standalone ports, and notes them in `core`.
+pub fn bind_special(core: &mut Core) -> io::Result<Vec<Listener>> {
+    let (config, ports) = (&core.config, &mut core.ports);
+    let wanted = [config.sentinel_port, config.sentinel_tls_port];
+    let any = config.startup.any_sentinel_port;
+    let mut listeners = bind_pair(config, "sentinel", wanted, any, &mut ports.sentinel)?;
+    let wanted = [config.standalone_port, config.standalone_tls_port];
+    let any = config.startup.any_standalone_port;
+    listeners.append(&mut bind_pair(config, "standalone", wanted, any, &mut ports.standalone)?);
+    Ok(listeners)
+}
+
+/// Binds a port without TLS and a port with TLS, and notes them in `ports`. With `any`, the first
+/// port is chosen freely, unless `ports` has an earlier choice.
+fn bind_pair(
+    config: &Config,
+    kind: &str,
+    [plain, tls]: [u16; 2],
+    any: bool,
+    ports: &mut [u16; 2],
+) -> io::Result<Vec<Listener>> {
     let mut listeners = Vec::new();
-    if config.sentinel_port != 0 || config.startup.any_sentinel_port {
-        let bound = bind_addresses(config, config.sentinel_port.max(ports[0]), "sentinel")?;
+    if plain != 0 || any {
+        let bound = bind_addresses(config, plain.max(ports[0]), kind)?;
         listeners.extend(bound.into_iter().map(Listener::Tcp));
         ports[0] = listeners.iter().find_map(Listener::address).map_or(0, |it| it.port());
     }
-    if config.sentinel_tls_port != 0 {
-        let bound = bind_addresses(config, config.sentinel_tls_port, "sentinel")?;
-        listeners.extend(bound.into_iter().map(Listener::Tls));
-        ports[1] = config.sentinel_tls_port;
+    if tls != 0 {
+        listeners.extend(bind_addresses(config, tls, kind)?.into_iter().map(Listener::Tls));
+        ports[1] = tls;
     }
     Ok(listeners)
 }
 
-pub fn is_sentinel(listener: &Listener, core: &Core) -> bool {
-    listener.address().is_some_and(|address| core.ports.is_sentinel(address))
+fn is_special(listener: &Listener, core: &Core) -> bool {
+    listener.address().is_some_and(|address| !core.ports.is_ordinary(address))
 }
 
 /// Binds the addresses for HTTP. Returns nothing if http-port is 0.
@@ -205,7 +222,7 @@ fn bind_unix(path: PathBuf, config: &Config) -> io::Result<Listener> {
 /// Notes the listeners for clients in `core`, for INFO and for the cluster.
 pub fn publish(listeners: &[Listener], core: &mut Core) {
     let tcp = |name, tls| {
-        let wanted = listeners.iter().filter(|it| it.is_tls() == tls && !is_sentinel(it, core));
+        let wanted = listeners.iter().filter(|it| it.is_tls() == tls && !is_special(it, core));
         let addresses: Vec<SocketAddr> = wanted.filter_map(Listener::address).collect();
         let port = addresses.first()?.port();
         let binds = addresses.iter().map(|address| wildcard(address.ip())).collect();

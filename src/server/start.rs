@@ -87,7 +87,7 @@ impl Server {
         users::create(&mut core, table)?;
         core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
         core.connector = Connector::new(registry.clone(), waker.clone());
-        bound.append(&mut listeners::bind_sentinel(&mut core)?);
+        bound.append(&mut listeners::bind_special(&mut core)?);
         listeners::publish(&bound, &mut core);
         let listeners = Listeners::new(bound, &registry, Source::Listener)?;
         let join = |saved: SavedState| {
@@ -134,14 +134,19 @@ impl Server {
         Ok(self)
     }
 
-    /// The TCP addresses that are bound, without those of `sentinel-port`.
+    /// The TCP addresses that are bound, without those of `sentinel-port` and `standalone-port`.
     pub fn addresses(&self) -> Vec<SocketAddr> {
-        self.bound().filter(|&address| !self.node.core.ports.is_sentinel(address)).collect()
+        self.bound().filter(|&address| self.node.core.ports.is_ordinary(address)).collect()
     }
 
     /// The first TCP address of `sentinel-port`, or else of `sentinel-tls-port`.
     pub fn sentinel_address(&self) -> Option<SocketAddr> {
         self.bound().find(|&address| self.node.core.ports.is_sentinel(address))
+    }
+
+    /// The first TCP address of `standalone-port`, or else of `standalone-tls-port`.
+    pub fn standalone_address(&self) -> Option<SocketAddr> {
+        self.bound().find(|&address| self.node.core.ports.is_standalone(address))
     }
 
     fn bound(&self) -> impl Iterator<Item = SocketAddr> {
@@ -179,12 +184,14 @@ impl Server {
     pub fn spawn(self) -> Handle {
         let (addresses, sentinel_address) = (self.addresses(), self.sentinel_address());
         let (bus_port, http_address) = (self.bus_port(), self.http_address());
+        let standalone_address = self.standalone_address();
         let stop = self.node.event_loop.stop.clone();
         let waker = self.node.event_loop.waker.clone();
         let thread = worker::spawn_loop(move || self.run()).expect("the system starts a thread");
         Handle {
             addresses,
             sentinel_address,
+            standalone_address,
             bus_port,
             http_address,
             stop,
@@ -198,6 +205,7 @@ impl Server {
 pub struct Handle {
     addresses: Vec<SocketAddr>,
     sentinel_address: Option<SocketAddr>,
+    standalone_address: Option<SocketAddr>,
     bus_port: Option<u16>,
     http_address: Option<SocketAddr>,
     stop: Arc<AtomicBool>,
@@ -214,6 +222,11 @@ impl Handle {
     /// The first TCP address of `sentinel-port`, or else of `sentinel-tls-port`.
     pub fn sentinel_address(&self) -> Option<SocketAddr> {
         self.sentinel_address
+    }
+
+    /// The first TCP address of `standalone-port`, or else of `standalone-tls-port`.
+    pub fn standalone_address(&self) -> Option<SocketAddr> {
+        self.standalone_address
     }
 
     /// The port of the cluster bus. `None` without cluster mode.
