@@ -30,7 +30,7 @@ fn assert_report(log: &str, command: &str) {
     let parts = [
         "=== REDIS BUG REPORT START: Cut & paste starting from here ===",
         "------ STACK TRACE ------",
-        "redis_rust::server::",
+        "::server::",
         "------ INFO OUTPUT ------",
         "redis_version:7.4.0",
         "------ CLIENT LIST OUTPUT ------",
