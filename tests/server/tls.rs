@@ -53,23 +53,21 @@ impl Secured {
 }
 
 #[test]
-fn a_handshake_uses_the_group_that_the_client_prefers() {
+fn a_handshake_uses_the_slow_group_only_if_it_must() {
     let node = Secured::start();
-    for groups in [
-        &[X25519, SECP384R1][..],
-        &[SECP256R1, X25519, SECP384R1],
-        &[SECP384R1, X25519],
-        &[SECP384R1],
+    for (groups, chosen) in [
+        (&[X25519, SECP384R1][..], X25519),
+        (&[SECP256R1, X25519, SECP384R1], SECP256R1),
+        (&[SECP384R1, X25519], X25519),
+        (&[SECP384R1], SECP384R1),
     ] {
         let config = node.authority.client_with_groups(Some("client"), groups);
-        for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
+        for resumes in [false, true] {
             let mut stream = crate::common::tls::connect(config.clone(), node.port);
             assert!(answers(&mut stream));
             let group = stream.conn.negotiated_key_exchange_group().expect("a group");
-            assert_eq!(
-                (group.name(), stream.conn.handshake_kind()),
-                (groups[0].name(), Some(kind))
-            );
+            let has_resumed = stream.conn.handshake_kind() == Some(HandshakeKind::Resumed);
+            assert_eq!((group.name(), has_resumed), (chosen.name(), resumes));
         }
         let anonymous = node.authority.client_with_groups(None, groups);
         assert!(!answers(&mut crate::common::tls::connect(anonymous, node.port)));

@@ -80,21 +80,19 @@ pub(super) fn crypto() -> CryptoProvider {
 }
 
 /// A server of rustls exchanges keys on P-384 whenever the client supports that group. That takes
-/// another round trip, and several times the work. OpenSSL follows the client's preference.
+/// several times the work. Redis with OpenSSL 3.5 prefers X25519 and P-256.
 pub(super) fn without_p384(mut provider: CryptoProvider) -> Arc<CryptoProvider> {
     provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     Arc::new(provider)
 }
 
-/// Whether a connection begins with a whole ClientHello that prefers another of our groups to
-/// P-384.
-pub(super) fn prefers_fast_group(mut first_bytes: &[u8]) -> bool {
+/// Whether a connection begins with a whole ClientHello that offers X25519 or P-256.
+pub(super) fn offers_fast_group(mut first_bytes: &[u8]) -> bool {
     let mut acceptor = Acceptor::default();
     let _ = acceptor.read_tls(&mut first_bytes);
     let Ok(Some(accepted)) = acceptor.accept() else { return false };
-    let offered = accepted.client_hello().named_groups().unwrap_or_default().iter();
-    let mut preferred = offered.take_while(|&&group| group != NamedGroup::secp384r1);
-    preferred.any(|group| matches!(group, NamedGroup::X25519 | NamedGroup::secp256r1))
+    let mut offered = accepted.client_hello().named_groups().unwrap_or_default().iter();
+    offered.any(|group| matches!(group, NamedGroup::X25519 | NamedGroup::secp256r1))
 }
 
 /// The protocol versions and ciphers of new sessions.

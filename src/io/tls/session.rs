@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use rustls::{Connection, Error, InvalidMessage, ServerConfig, ServerConnection};
 
 use super::Session;
-use super::ciphers::prefers_fast_group;
+use super::ciphers::offers_fast_group;
 use super::failures::{FailureLog, explain};
 use crate::io::net::Stream;
 use crate::io::net::socket::{Cost, SLICES_PER_WRITE};
@@ -247,7 +247,7 @@ impl TlsSocket {
     /// Gives the session a piece of `wire`. An error ends the connection; its alert is sent.
     fn process(&mut self) -> io::Result<()> {
         if let Some(config) = self.fast_server.take()
-            && prefers_fast_group(&self.wire)
+            && offers_fast_group(&self.wire)
         {
             self.session = ServerConnection::new(config).map_err(io::Error::other)?.into();
         }
