@@ -343,14 +343,20 @@ impl Group {
     /// Returns the approximate heap memory in bytes. The running time does not depend on the number
     /// of entries.
     pub fn heap_bytes(&self) -> usize {
-        let names: usize = self.by_name.keys().map(|name| 2 * alloc::usable_size(name.len())).sum();
-        names
+        estimate_sum(self.by_name.keys().map(|name| 2 * alloc::usable_size(name.len())))
             + leaves::<(Box<[u8]>, ConsumerId)>(self.by_name.len())
             + alloc::usable_size(self.consumers.capacity() * (size_of::<Consumer>() + 8))
             + self.pending.heap_bytes()
             + self.claim_order.as_ref().map_or(0, |order| leaves::<Rank>(order.len()))
-            + self.consumers.iter().map(|(_, one)| one.pending.heap_bytes()).sum::<usize>()
+            + estimate_sum(self.consumers.iter().map(|(_, one)| one.pending.heap_bytes()))
     }
+}
+
+/// Assumes that all sizes are like the first few, as MEMORY USAGE does in Valkey.
+pub(super) fn estimate_sum(sizes: impl ExactSizeIterator<Item = usize>) -> usize {
+    const SAMPLES: usize = 16;
+    let count = sizes.len();
+    sizes.take(SAMPLES).sum::<usize>() * count / count.clamp(1, SAMPLES)
 }
 
 /// Returns the approximate heap memory in bytes of a `BTreeMap` with `entries` entries that were

@@ -126,15 +126,15 @@ impl Stream {
         self.counters.length == 0
     }
 
-    /// Returns the heap memory in bytes, including the allocation of [`Stream`] itself.
+    /// Returns about the heap memory in bytes, including the allocation of [`Stream`] itself.
     pub fn heap_bytes(&self) -> usize {
         let groups = self.groups.iter();
-        let groups: usize =
-            groups.map(|(name, group)| alloc::usable_size(name.len()) + group.heap_bytes()).sum();
+        let groups =
+            groups.map(|(name, group)| alloc::usable_size(name.len()) + group.heap_bytes());
         alloc::usable_size(size_of::<Stream>())
             + self.log.heap_bytes()
             + group::leaves::<(Box<[u8]>, Group)>(self.groups.len())
-            + groups
+            + group::estimate_sum(groups)
             + self.idempotency().map_or(0, Idempotency::heap_bytes)
     }
 
