@@ -100,7 +100,8 @@ impl EventLoop {
     /// Tries all delayed requests again (CLIENT PAUSE, snapshots, append-only file). The oldest
     /// connection comes first.
     pub(super) fn resume_postponed(&mut self, core: &mut Core) {
-        let postponed = core.clients.in_order(None).filter(|client| client.is_postponed());
+        let blocked = core.clients.in_order(None).filter(|client| client.is_blocked());
+        let postponed = blocked.take(core.clients.blocked()).filter(|it| it.is_postponed());
         let postponed: Vec<_> = postponed.map(|client| (client.id, client.token)).collect();
         for (id, token) in postponed {
             blocked::resume_woken(core, self.table, id);
