@@ -53,6 +53,7 @@ mod core;
 mod data;
 mod dispatch;
 mod durability;
+mod forward;
 mod http;
 #[cfg(feature = "internals")]
 #[doc(hidden)]

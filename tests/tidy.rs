@@ -48,6 +48,7 @@ const FOLDERS: &[&str] = &[
     "replication",
     "durability",
     "migration",
+    "forward",
     "core",
     "dispatch",
     "commands",

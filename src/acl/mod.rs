@@ -65,6 +65,8 @@ pub struct UserId(u32);
 impl UserId {
     /// The default user, which always exists.
     pub const DEFAULT: UserId = UserId(0);
+    /// No user has this ID, so it has no rights.
+    pub const NOBODY: UserId = UserId(u32::MAX);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,6 +152,12 @@ impl Acl {
     #[inline]
     pub fn get(&self, id: UserId) -> Option<&User> {
         self.users.get(id.0 as usize)
+    }
+
+    /// Whether a user may act as any other user (CLIENT FORWARD).
+    pub fn may_forward(&self, id: UserId, config: &Config) -> bool {
+        let is_masteruser = |user: &User| config.masteruser.as_deref() == Some(&user.name);
+        self.get(id).is_some_and(|user| user.has_all_rights() || is_masteruser(user))
     }
 
     pub fn by_name(&self, name: &[u8]) -> Option<(UserId, &User)> {

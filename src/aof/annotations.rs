@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use crate::base::bounds::Bounds;
+use crate::keyspace::Sharding;
 use crate::log::{FileOnlyChange, FilePiece, Log, Position, ReplicationId, write_select};
 
 const PREFIX: &str = "#REPL:";
@@ -33,6 +34,7 @@ pub struct Annotator {
     /// The database for the next command of the log, if the file still needs a SELECT before this
     /// command.
     select: Option<usize>,
+    sharding: Sharding,
     /// The time of the last annotation without a command.
     noted_s: u64,
     pieces: Vec<Bytes>,
@@ -77,6 +79,7 @@ impl Annotator {
         id: Option<&ReplicationId>,
         now_s: u64,
     ) -> Vec<Bytes> {
+        self.sharding = log.sharding();
         log.drain_for_file(offset, |piece| match piece {
             FilePiece::Logged { at, bytes } => self.push_log(at, bytes, id),
             FilePiece::FileOnly(change) => self.push_file_only(change),
@@ -139,7 +142,7 @@ impl Annotator {
             // This SELECT is not in the log, so it must not count toward the offset.
             self.leave_history();
             let mut select = Vec::new();
-            write_select(&mut select, db);
+            write_select(&mut select, db, self.sharding);
             self.pieces.push(select.into());
         }
     }

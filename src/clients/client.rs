@@ -3,6 +3,7 @@
 use bitflags::bitflags;
 
 use super::held_messages::HeldMessages;
+use super::link::Link;
 use super::tracking::ClientTracking;
 use crate::acl::UserId;
 use crate::base::CommandId;
@@ -97,6 +98,12 @@ pub enum Blocked {
     PrimaryLink,
     /// The client is the other end of a slot migration, and runs no commands now.
     Migration,
+    /// Requests of the client are on their way to other nodes (`forward/`).
+    Forwarded,
+    /// The same, and the request is one that waits there, such as BLPOP.
+    OnOwner,
+    /// The client is a link, whose next request waits until its replies are sent.
+    Draining,
     /// The client's script is busy or in the debugger while other clients are served.
     Script,
     /// The client has sent SHUTDOWN. The node waits for its replicas before it ends.
@@ -173,6 +180,11 @@ pub struct Acks {
 }
 
 impl KeptCommand {
+    /// Whether another node could run the command from its beginning.
+    pub fn has_changed_nothing(&self) -> bool {
+        matches!(self.awaited, Awaited::Keys | Awaited::Acks(_) | Awaited::Settled(..))
+    }
+
     /// The next moment at which the command needs attention.
     pub fn alarm(&self) -> Deadline {
         self.retry_in_time().map_or(self.deadline, Deadline::At)
@@ -278,6 +290,12 @@ pub struct Client {
     pub logged_to: u64,
     pub transaction: Option<Box<Transaction>>,
     pub tracking: Option<Box<ClientTracking>>,
+    /// Exists with the flag `FORWARDED`.
+    pub link: Option<Box<Link>>,
+    /// On the standalone port and on a link: the slot of the watched keys.
+    pub watched_slot: Option<Slot>,
+    /// The memory of forwarded requests, and of their replies that are not in the output yet.
+    pub forwarded_bytes: usize,
     pub query: QueryFigures,
     pub traffic: Traffic,
     /// The time when the output went over the soft limit.
@@ -352,7 +370,13 @@ impl Client {
     pub fn is_blocked(&self) -> bool {
         matches!(
             self.blocked,
-            Some(Blocked::Postponed | Blocked::Waits(_) | Blocked::Woken(_) | Blocked::Shutdown)
+            Some(
+                Blocked::Postponed
+                    | Blocked::Waits(_)
+                    | Blocked::Woken(_)
+                    | Blocked::Shutdown
+                    | Blocked::OnOwner
+            )
         )
     }
 
@@ -365,6 +389,9 @@ impl Client {
                 | Blocked::PrimaryLink
                 | Blocked::Migration
                 | Blocked::Shutdown
+                | Blocked::Forwarded
+                | Blocked::OnOwner
+                | Blocked::Draining
                 | Blocked::Script,
             )
             | None => None,
@@ -434,13 +461,18 @@ impl Client {
         }
     }
 
+    /// Whether the client has watched keys on this node.
+    pub fn watches_keys(&self) -> bool {
+        self.watched_bytes > 0
+    }
+
     /// Whether a watched key has changed or expired.
     pub fn is_watch_broken(&self, keyspace: &Keyspace) -> bool {
         keyspace.is_watch_broken(WatcherId(self.id.0))
     }
 
     pub fn unwatch(&mut self, keyspace: &mut Keyspace) {
-        self.watched_bytes = 0;
+        (self.watched_bytes, self.watched_slot) = (0, None);
         keyspace.unwatch_all(WatcherId(self.id.0));
     }
 
@@ -454,6 +486,7 @@ impl Client {
             + self.reply.output.heap_bytes()
             + self.pushes.len()
             + self.script_bytes
+            + self.forwarded_bytes
             + self.watched_bytes
             + self.subscription_bytes
             + self.transaction.as_ref().map_or(0, |open| open.queue.heap_bytes())

@@ -58,6 +58,10 @@ impl Client {
     /// Whether the output exceeds the limit of the client's class. As in Redis, the reply buffer
     /// does not count.
     pub(super) fn exceeds_class_limit(&mut self, env: &Env<'_>) -> bool {
+        // The entry applies the limit to each client of a link.
+        if self.is(ClientFlags::FORWARDED) && !self.reply.is_subscriber {
+            return false;
+        }
         let limit = env.config.client_output_buffer_limit[self.output_class()];
         let unsent = self.reply.output.sealed_bytes() + self.pushes.len();
         self.exceeds(limit, unsent as u64, env.now.seconds())
@@ -75,7 +79,7 @@ impl Client {
     pub fn output_class(&self) -> OutputClass {
         if self.is(ClientFlags::REPLICA) {
             OutputClass::Replica
-        } else if self.is(ClientFlags::PUBSUB) {
+        } else if self.is(ClientFlags::PUBSUB) || self.reply.is_subscriber {
             OutputClass::Pubsub
         } else {
             OutputClass::Normal
@@ -94,7 +98,8 @@ impl Client {
     pub fn is_timed_out(&self, config: &Config, now_ms: u64) -> bool {
         let timeout_ms = config.timeout as u64 * 1000;
         let listens = ClientFlags::MONITOR | ClientFlags::PUBSUB | ClientFlags::REPLICA;
-        let is_exempt = self.is(listens | ClientFlags::IMPORTER) || self.blocked.is_some();
+        let is_exempt = self.is(listens | ClientFlags::IMPORTER | ClientFlags::FORWARDED)
+            || self.blocked.is_some();
         timeout_ms > 0 && !is_exempt && now_ms.saturating_sub(self.active_ms) > timeout_ms
     }
 

@@ -82,6 +82,7 @@ impl Client {
             || self.tracking.is_some()
             || self.kept_command().is_some()
             || self.watched_bytes > 0
+            || self.forwarded_bytes > 0
     }
 
     fn may_keep_subscriptions(&self, acl: &Acl, pubsub: &Pubsub) -> bool {
@@ -109,6 +110,9 @@ impl Clients {
                 // The subscriptions of this client depend on no user.
                 client.compute_rights(acl);
                 return true;
+            }
+            if client.is(ClientFlags::FORWARDED) {
+                return client.renew_link(acl, env.config);
             }
             let is_sentinel = client.is(ClientFlags::SENTINEL);
             let pubsub = if is_sentinel { &self.sentinel_pubsub } else { &self.pubsub };

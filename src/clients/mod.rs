@@ -13,6 +13,7 @@
 //! | `client` | the record of one client |
 //! | `limits` | `client-output-buffer-limit`, `maxmemory-clients`, `timeout`, sizes of buffers |
 //! | `login` | the user of a client, and what happens when users change |
+//! | `link` | a connection of another node that acts for the clients of its standalone port |
 //! | `preauth` | the memory budget of connections that have not logged in |
 //! | `pause` | CLIENT PAUSE, and pauses for a failover or a shutdown |
 //! | `pubsub`, `tracking` | subscriptions and messages; client-side caching |
@@ -23,6 +24,7 @@ pub mod client;
 mod describe;
 pub mod held_messages;
 pub mod limits;
+pub mod link;
 mod login;
 pub mod pause;
 pub mod preauth;
@@ -105,6 +107,8 @@ pub struct Clients {
     write_lists: [Vec<usize>; 2],
     closed: Vec<(ClientId, CloseReason)>,
     monitors: Vec<ClientId>,
+    /// The tokens of the links that get all keyspace events.
+    feeds: Vec<u32>,
     /// The deadlines of waiting commands.
     deadlines: BTreeSet<(u64, ClientId)>,
     pubsub: Pubsub,
@@ -162,6 +166,7 @@ impl Clients {
             client.flags -= ClientFlags::MONITOR;
             self.monitors.retain(|id| *id != client.id);
         }
+        self.feeds.retain(|&token| token as usize != client.token);
         self.unsubscribe_all(client);
         self.disable_tracking(client, keyspace);
     }
@@ -243,7 +248,13 @@ impl Clients {
 
     /// Like `set_blocked`, for a client in the table.
     pub fn set_blocked_by_id(&mut self, id: ClientId, state: Option<Blocked>) {
-        if let Some(mut client) = self.take_by_id(id) {
+        if let Some(token) = self.token_of(id) {
+            self.set_blocked_at(token, state);
+        }
+    }
+
+    pub fn set_blocked_at(&mut self, token: usize, state: Option<Blocked>) {
+        if let Some(mut client) = self.take(token) {
             self.set_blocked(&mut client, state);
             self.put_back(client);
         }
@@ -363,6 +374,18 @@ impl Clients {
         if self.write_lists[list as usize].is_empty() {
             self.write_lists[list as usize] = emptied;
         }
+    }
+
+    /// The link gets the limits of a subscriber.
+    pub fn start_feed(&mut self, client: &mut Client) {
+        if !self.feeds.contains(&(client.token as u32)) {
+            self.feeds.push(client.token as u32);
+        }
+        client.reply.is_subscriber = true;
+    }
+
+    pub fn has_feeds(&self) -> bool {
+        !self.feeds.is_empty()
     }
 
     pub fn start_monitor(&mut self, client: &mut Client) {

@@ -9,10 +9,10 @@ use crate::base::limits::CLIENT_NAME_BYTES_MAX;
 use crate::clients::client::{ClientFlags, ClientId};
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::core::Task;
-use crate::dispatch::Context;
 use crate::dispatch::blocked::{self, End};
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
+use crate::dispatch::{Context, one_server};
 use crate::resp::Error;
 
 use super::tracking;
@@ -229,10 +229,18 @@ pub fn client_unblock(ctx: &mut Context<'_>) -> Result<(), Error> {
         _ => End::Replies,
     };
     let id = ClientId(parse_i64(ctx.args.at(2))? as u64);
+    if one_server::forward_unblock(ctx, id) {
+        return Ok(());
+    }
     // Clients that wait for the end of CLIENT PAUSE are not unblocked.
     let waited = blocked::unblock(ctx.core, ctx.table, id, end);
     ctx.client.reply.int(waited.into());
     Ok(())
+}
+
+/// CLIENT FORWARD user db protocol address [option ...]
+pub fn client_forward(ctx: &mut Context<'_>) -> Result<(), Error> {
+    one_server::begin_section(ctx.core, ctx.client, ctx.args)
 }
 
 pub fn client_help(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -301,6 +309,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .summary("Chooses whether the keys of the next command are tracked.")
         .syntax("<YES | NO>:mode")
         .since("6.0.0", Group::Connection)
+        .policy(Policy::Refused)
         .complexity("O(1)")
         .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION]),
@@ -311,6 +320,14 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .complexity("O(1)")
         .flags(&[NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .categories(&[CONNECTION]),
+    Command::new("client|forward", -6, client_forward)
+        .summary("Lets a connection between two nodes act for a client of the standalone port.")
+        .syntax("user db protocol address [option]...")
+        .since("7.2.0", Group::Connection)
+        .policy(Policy::Refused)
+        .complexity("O(1)")
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_AUTH, NO_MULTI, ALLOW_BUSY, BEGINS_SECTION])
+        .internal(),
     Command::new("client|getname", 2, client_getname)
         .summary("Returns the name of the connection.")
         .since("2.6.9", Group::Connection)
@@ -339,6 +356,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .summary("Marks the connection as the source of an import.")
         .syntax("<ON | OFF>:enabled")
         .since("8.1.0", Group::Connection)
+        .policy(Policy::Refused)
         .complexity("O(1)")
         .flags(&[NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),
@@ -403,6 +421,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
         .summary("Delays the commands of all clients for a given time.")
         .syntax("timeout:integer [WRITE | ALL]:mode@6.2.0")
         .since("3.0.0", Group::Connection)
+        .policy(Policy::AllPrimaries(Merge::AllSucceeded))
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),
@@ -436,6 +455,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
              [NOLOOP]",
         )
         .since("6.0.0", Group::Connection)
+        .policy(Policy::Refused)
         .complexity("O(1), with BCAST O(N) for N prefixes")
         .flags(&[NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),
@@ -455,6 +475,7 @@ const CLIENT_SUBCOMMANDS: &[Command] = &[
     Command::new("client|unpause", 2, client_unpause)
         .summary("Ends a pause that CLIENT PAUSE started.")
         .since("6.2.0", Group::Connection)
+        .policy(Policy::AllPrimaries(Merge::AllSucceeded))
         .complexity("O(N) for N delayed clients")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
         .categories(&[CONNECTION]),

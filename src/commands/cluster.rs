@@ -16,6 +16,7 @@ use describe::*;
 use info::*;
 use keys::*;
 use migration::*;
+pub(super) use scan::scan_one_server;
 use scan::*;
 
 use crate::clients::client::ClientFlags;
@@ -30,8 +31,8 @@ const FIRST: usize = 2;
 
 // ---- shared by the files of this family
 
-/// The commands of this family that a failover group runs. Libraries try the others to find out
-/// whether a server is a cluster.
+/// The commands of this family that a failover group and the standalone port run. Libraries try the
+/// others to find out whether a server is a cluster.
 const IN_GROUP: &[&str] = &[
     "cluster|autopilot",
     "cluster|failover",
@@ -47,7 +48,7 @@ const IN_GROUP: &[&str] = &[
 ];
 
 fn check_mode(ctx: &Context<'_>) -> Result<(), Error> {
-    let runs = ctx.core.config.cluster_enabled || IN_GROUP.contains(&ctx.command.full_name);
+    let runs = ctx.shows_cluster() || IN_GROUP.contains(&ctx.command.full_name);
     if runs { Ok(()) } else { Err(Error::ClusterDisabled) }
 }
 
@@ -498,7 +499,7 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .syntax("introduction")
         .since("7.2.0", Group::Cluster)
         .complexity("O(1)")
-        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_AUTH])
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, NO_AUTH, ALLOW_BUSY])
         .internal(),
     Command::new("cluster|syncslots", -3, cluster_syncslots)
         .summary("Carries an atomic slot migration between two nodes.")

@@ -20,10 +20,15 @@ pub fn config_get(ctx: &mut Context<'_>) -> Result<(), Error> {
     let shown = ctx.core.config.get_matching(&patterns, matches);
     // Programs expect a number, even if `maxmemory` is a percentage.
     let maxmemory = ctx.core.memory.maxmemory_bytes(&ctx.core.config).to_string().into_bytes();
+    let databases = ctx.databases().to_string().into_bytes();
     ctx.client.reply.map(shown.len());
     for (name, value) in shown {
         ctx.client.reply.bulk(&name);
-        ctx.client.reply.bulk(if is_maxmemory(&name) { &maxmemory } else { &value });
+        ctx.client.reply.bulk(match () {
+            () if is_maxmemory(&name) => &maxmemory,
+            () if name.eq_ignore_ascii_case(b"databases") => &databases,
+            () => &value,
+        });
     }
     Ok(())
 }

@@ -5,7 +5,8 @@ use crate::clients::client::ClientFlags;
 use crate::cluster::entries::{EntrySource, is_entry};
 use crate::dispatch::cursor::{parse_i32, parse_i64};
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, transaction};
+use crate::dispatch::{Context, one_server, transaction};
+use crate::log::SELECT_UNSHARDED;
 use crate::resp::{Error, Protocol};
 
 use super::client::check_name;
@@ -100,9 +101,10 @@ fn parse_protocol(version: &[u8]) -> Result<Protocol, Error> {
 }
 
 fn reply_hello(ctx: &mut Context<'_>) {
-    let mode = if ctx.core.config.cluster_enabled { "cluster" } else { "standalone" };
+    let mode = if ctx.shows_cluster() { "cluster" } else { "standalone" };
     let is_sentinel = ctx.client.is(ClientFlags::SENTINEL);
-    let role: &[u8] = if ctx.core.is_replica() { b"replica" } else { b"master" };
+    let is_replica = ctx.core.is_replica() && !ctx.client.sees_one_server();
+    let role: &[u8] = if is_replica { b"replica" } else { b"master" };
     let (id, reply) = (ctx.client.id.0, &mut ctx.client.reply);
     let protocol = if reply.protocol == Protocol::Resp3 { 3 } else { 2 };
     let zone = ctx.core.config.availability_zone.as_deref();
@@ -169,13 +171,17 @@ pub fn echo(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// SELECT index
 pub fn select(ctx: &mut Context<'_>) -> Result<(), Error> {
     let index = parse_i32(ctx.args.at(1))?;
-    if index != 0 && ctx.core.keyspace.is_plain_cluster() {
+    if index != 0 && ctx.is_in_plain_cluster() {
         return Err(Error::err("SELECT is not allowed in cluster mode"));
     }
-    if !(0..ctx.core.config.databases as i32).contains(&index) {
-        return Err(Error::DbIndexOutOfRange);
+    let db = usize::try_from(index).ok().filter(|&db| db < ctx.databases());
+    let db = db.ok_or(Error::DbIndexOutOfRange)?;
+    if ctx.client.replays() {
+        one_server::check_sharding(ctx.core, db, ctx.args.at(0) == SELECT_UNSHARDED)?;
+    } else {
+        one_server::check_nodes_for(ctx.core, db)?;
     }
-    ctx.client.db = index as usize;
+    ctx.client.db = db;
     ctx.client.reply.ok();
     Ok(())
 }

@@ -62,5 +62,6 @@ pub const COMMANDS: &[Command] = &[Command::new("failover", -1, failover)
     .summary("Makes a replica the primary, and this primary its replica.")
     .syntax("[TO <host port:integer [FORCE]>:target] [ABORT] [TIMEOUT milliseconds:integer]")
     .since("6.2.0", Group::Server)
+    .policy(Policy::Refused)
     .complexity("O(1)")
     .flags(&[ADMIN, NOSCRIPT, STALE])];

@@ -8,6 +8,7 @@ use crate::clients::client::ClientFlags;
 use crate::core::value_limits;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
+use crate::dispatch::one_server;
 use crate::dispatch::scripts::{self, Job};
 use crate::rdb::WriteOptions;
 use crate::rdb::dump::{self, BadFooter};
@@ -343,6 +344,7 @@ const FUNCTION: &[Command] = &[
     Command::new("function|dump", 2, dump_all)
         .summary("Returns all libraries as a payload.")
         .since("7.0.0", Group::Scripting)
+        .policy(one_server::Policy::AnyPrimary)
         .complexity("O(N) for N functions")
         .flags(&[NOSCRIPT])
         .categories(&[SCRIPTING]),
@@ -363,6 +365,7 @@ const FUNCTION: &[Command] = &[
     Command::new("function|kill", 2, kill)
         .summary("Stops the running function, unless it has changed data.")
         .since("7.0.0", Group::Scripting)
+        .policy(one_server::Policy::AllPrimaries(Merge::OneSucceeded))
         .complexity("O(1)")
         .flags(&[NOSCRIPT, ALLOW_BUSY])
         .categories(&[SCRIPTING])
@@ -371,6 +374,7 @@ const FUNCTION: &[Command] = &[
         .summary("Describes the function libraries.")
         .syntax("[LIBRARYNAME library-name-pattern] [WITHCODE]")
         .since("7.0.0", Group::Scripting)
+        .policy(one_server::Policy::AnyPrimary)
         .complexity("O(N) for N functions")
         .flags(&[NOSCRIPT])
         .categories(&[SCRIPTING])
@@ -394,6 +398,7 @@ const FUNCTION: &[Command] = &[
     Command::new("function|stats", 2, stats)
         .summary("Returns the running function and the numbers of libraries and functions.")
         .since("7.0.0", Group::Scripting)
+        .policy(one_server::Policy::AnyPrimary)
         .complexity("O(1)")
         .flags(&[NOSCRIPT, ALLOW_BUSY])
         .categories(&[SCRIPTING])

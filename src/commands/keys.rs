@@ -131,7 +131,7 @@ fn move_value(ctx: &mut Context<'_>, from: &Key<'_>, to: &Key<'_>) {
 
 /// MOVE key db
 pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
-    if ctx.core.keyspace.is_plain_cluster() {
+    if ctx.is_in_plain_cluster() {
         return Err(Error::err("MOVE is not allowed in cluster mode"));
     }
     let (key, from, to) = (ctx.key(1), ctx.client.db, parse_db(ctx, ctx.args.at(2))?);
@@ -150,9 +150,12 @@ pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
+/// Parses the database to which a key goes. The key must keep its slot there.
 fn parse_db(ctx: &Context<'_>, arg: &[u8]) -> Result<usize, Error> {
     let index = usize::try_from(parse_i32(arg)?).ok();
-    index.filter(|&db| db < ctx.core.keyspace.databases()).ok_or(Error::DbIndexOutOfRange)
+    let db = index.filter(|&db| db < ctx.databases()).ok_or(Error::DbIndexOutOfRange)?;
+    let slot = |db| ctx.core.keyspace.slot_of_db(db);
+    if slot(db) == slot(ctx.client.db) { Ok(db) } else { Err(Error::CrossSlot) }
 }
 
 /// Returns the index of the value of COPY's last option DB.
@@ -253,6 +256,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Deletes keys.")
         .syntax("key...")
         .since("1.0.0", Group::Generic)
+        .policy(Policy::Split(Merge::Sum))
         .complexity("O(N) for N keys and their elements")
         .flags(&[WRITE])
         .categories(&[KEYSPACE])
@@ -262,6 +266,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Counts the given keys that exist.")
         .syntax("key...")
         .since("1.0.0", Group::Generic)
+        .policy(Policy::Split(Merge::Sum))
         .complexity("O(N) for N keys")
         .flags(&[READONLY, FAST])
         .categories(&[KEYSPACE])
@@ -295,6 +300,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Lists all keys that match a pattern.")
         .syntax("pattern")
         .since("1.0.0", Group::Generic)
+        .policy(Policy::AllSlots(Merge::Concatenate))
         .complexity("O(N) for N keys of the database")
         .flags(&[READONLY, READS_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
@@ -356,6 +362,7 @@ pub const COMMANDS: &[Command] = &[
     Command::new("randomkey", 1, randomkey)
         .summary("Returns a random key.")
         .since("1.0.0", Group::Generic)
+        .policy(Policy::AllSlots(Merge::Random))
         .complexity("O(1)")
         .flags(&[READONLY, TOUCHES_ARBITRARY_KEYS])
         .categories(&[KEYSPACE])
@@ -380,6 +387,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Iterates over the keys of the database. Each call returns some of them.")
         .syntax("cursor [MATCH pattern] [COUNT count] [TYPE type]@6.0.0")
         .since("2.8.0", Group::Generic)
+        .policy(Policy::Scan)
         .complexity("O(1) per call, O(N) for all N keys")
         .flags(&[READONLY, TOUCHES_ARBITRARY_KEYS])
         .categories(&[KEYSPACE])
@@ -388,6 +396,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Counts the given keys that exist, and updates their access time.")
         .syntax("key...")
         .since("3.2.1", Group::Generic)
+        .policy(Policy::Split(Merge::Sum))
         .complexity("O(N) for N keys")
         .flags(&[READONLY, FAST])
         .categories(&[KEYSPACE])
@@ -414,6 +423,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Deletes keys and frees their memory in the background.")
         .syntax("key...")
         .since("4.0.0", Group::Generic)
+        .policy(Policy::Split(Merge::Sum))
         .complexity("O(N) for N keys. Their memory is freed in the background")
         .flags(&[WRITE, FAST])
         .categories(&[KEYSPACE])

@@ -139,7 +139,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
         MigrateStep::Unfenced => None,
         MigrateStep::Fenced(fence) => Some(fence),
         MigrateStep::Announce | MigrateStep::Wait => {
-            ctx.block_on_shard(Awaited::Migrate(keys[0].slot()), Deadline::At(until_ms));
+            ctx.block_on_shard(Awaited::Migrate(ctx.slot_of(&keys[0])), Deadline::At(until_ms));
             return Ok(());
         }
     };
@@ -148,14 +148,14 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cluster = ctx.core.cluster.as_ref();
     let order = Order {
         identity: cluster.and_then(|it| {
-            let target = it.moves().target_at(keys[0].slot(), ctx.args.at(1), port)?;
+            let target = it.moves().target_at(ctx.slot_of(&keys[0]), ctx.args.at(1), port)?;
             Some(it.peers.identity_check(target, &it.settings))
         }),
         target: Destination { host: ctx.args.at(1).to_vec(), port, source, tls },
         timeout: Duration::from_millis(timeout_ms as u64),
         login: login.as_deref(),
         db: to_db,
-        awaits_preface: ctx.core.config.cluster_enabled && ctx.core.keyspace.databases() > 1,
+        awaits_preface: ctx.core.config.cluster_enabled && ctx.databases() > 1,
         keys: keys.len(),
         may_repeat: fence.is_none(),
     };
@@ -179,11 +179,11 @@ fn next_step(
     copies: bool,
     until_ms: u64,
 ) -> Result<MigrateStep, Error> {
-    let (may_block, client) = (ctx.may_block(), ctx.client.id.0);
+    let (may_block, client, slot) = (ctx.may_block(), ctx.client.id.0, ctx.slot_of(&keys[0]));
     let Some(cluster) = ctx.core.cluster.as_mut().filter(|it| !it.settings.is_group()) else {
         return Ok(MigrateStep::Unfenced);
     };
-    let (slot, names) = (keys[0].slot(), KeyNames::new(ctx.client.db, keys.iter().map(Key::bytes)));
+    let names = KeyNames::new(ctx.client.db, keys.iter().map(Key::bytes));
     let step =
         cluster.with_leaving(|leaving, cx| leaving.migrate_step(slot, &names, client, copies, cx));
     // In another database, clients of the target could change a key that a rollback removes.
@@ -212,11 +212,11 @@ fn next_step(
 /// Logs the keys for which the target's answer is missing.
 fn end_leaving(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &Outcome) {
     let is_certain = outcome.is_unreached || outcome.failure.is_none() && !outcome.is_uncommitted;
-    let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
+    let (keyspace, db, slot) = (&ctx.core.keyspace, ctx.client.db, ctx.slot_of(&keys[0]));
     let left = keys.iter().filter(|key| !is_certain && keyspace.exists(db, key));
     let in_doubt: Vec<&[u8]> = left.map(Key::bytes).collect();
     ctx.core.cluster.iter_mut().for_each(|cluster| {
-        cluster.with_leaving(|leaving, cx| leaving.end_leaving(keys[0].slot(), &in_doubt, cx))
+        cluster.with_leaving(|leaving, cx| leaving.end_leaving(slot, &in_doubt, cx))
     });
     ctx.core.propagate_shard_entries();
 }

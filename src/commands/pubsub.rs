@@ -190,6 +190,7 @@ const PUBSUB_SUBCOMMANDS: &[Command] = &[
         .summary("Lists the channels that have subscribers.")
         .syntax("[pattern]")
         .since("2.8.0", Group::PubSub)
+        .policy(Policy::AllNodes(Merge::Union))
         .complexity("O(N) for N channels with subscribers")
         .flags(&[PUBSUB, LOADING, STALE]),
     Command::new("pubsub|help", 2, pubsub_help)
@@ -206,6 +207,7 @@ const PUBSUB_SUBCOMMANDS: &[Command] = &[
         .summary("Counts the subscribers of channels.")
         .syntax("[channel...]")
         .since("2.8.0", Group::PubSub)
+        .policy(Policy::AllNodes(Merge::Sum))
         .complexity("O(N) for N given channels")
         .flags(&[PUBSUB, LOADING, STALE]),
     Command::new("pubsub|shardchannels", -2, pubsub_shardchannels)
@@ -234,6 +236,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Sends a message to a channel.")
         .syntax("channel message")
         .since("2.0.0", Group::PubSub)
+        .policy(Policy::Publish)
         .complexity("O(N+M) for N subscribers of the channel, M patterns")
         .flags(&[PUBSUB, LOADING, STALE, FAST, MAY_REPLICATE])
         .channels(Channels::Publish),
@@ -252,6 +255,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Sends a message to a shard channel.")
         .syntax("shardchannel message")
         .since("7.0.0", Group::PubSub)
+        .policy(Policy::Refused)
         .complexity("O(N) for N subscribers of the shard channel")
         .flags(&[PUBSUB, LOADING, STALE, FAST, MAY_REPLICATE])
         .channels(Channels::Publish)
@@ -260,6 +264,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Subscribes to shard channels.")
         .syntax("shardchannel...")
         .since("7.0.0", Group::PubSub)
+        .policy(Policy::Refused)
         .complexity("O(N) for N given shard channels")
         .flags(&[PUBSUB, NOSCRIPT, LOADING, STALE, SUBSCRIBER])
         .channels(Channels::Subscribe)
@@ -275,6 +280,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Unsubscribes from shard channels.")
         .syntax("[shardchannel...]")
         .since("7.0.0", Group::PubSub)
+        .policy(Policy::Refused)
         .complexity("O(N) for N removed subscriptions")
         .flags(&[PUBSUB, NOSCRIPT, LOADING, STALE, SUBSCRIBER])
         .channels(Channels::Unsubscribe)

@@ -81,6 +81,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Makes the node a replica of another node, or a primary.")
         .syntax("<<host port:integer>:host-port | <NO ONE>:no-one>:args")
         .since("5.0.0", Group::Server)
+        .policy(Policy::Refused)
         .complexity("O(1)")
         .flags(&[NO_ASYNC_LOADING, ADMIN, NOSCRIPT, STALE])
         .reach(Reach::All),
@@ -88,6 +89,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Makes the node a replica of another node, or a primary.")
         .syntax("<<host port:integer>:host-port | <NO ONE>:no-one>:args")
         .since("1.0.0", Group::Server)
+        .policy(Policy::Refused)
         .complexity("O(1)")
         .deprecated("5.0.0", "`REPLICAOF`")
         .flags(&[NO_ASYNC_LOADING, ADMIN, NOSCRIPT, STALE])

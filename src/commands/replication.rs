@@ -229,8 +229,8 @@ fn wait_for(ctx: &mut Context<'_>, acks: Acks, deadline: Deadline) {
 pub fn role(ctx: &mut Context<'_>) -> Result<(), Error> {
     match ctx.core.replication.link_state_name() {
         _ if ctx.client.is(ClientFlags::SENTINEL) => super::sentinel::role(ctx),
-        Some(state) => role_of_replica(ctx, state),
-        None => role_of_primary(ctx),
+        Some(state) if !ctx.client.sees_one_server() => role_of_replica(ctx, state),
+        Some(_) | None => role_of_primary(ctx),
     }
     Ok(())
 }
@@ -266,11 +266,13 @@ pub const COMMANDS: &[Command] = &[
         .summary("Requests the changes from an offset on, or a snapshot of all keys.")
         .syntax("replicationid offset:integer")
         .since("2.8.0", Group::Server)
+        .policy(Policy::Refused)
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI])
         .reach(Reach::All),
     Command::new("replconf", -1, replconf)
         .summary("Informs the primary about a replica.")
         .since("3.0.0", Group::Server)
+        .policy(Policy::Refused)
         .complexity("O(1)")
         .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, ALLOW_BUSY])
         .internal(),
@@ -283,12 +285,14 @@ pub const COMMANDS: &[Command] = &[
     Command::new("sync", 1, sync)
         .summary("Requests a snapshot of all keys, and the changes after it.")
         .since("1.0.0", Group::Server)
+        .policy(Policy::Refused)
         .flags(&[ADMIN, NOSCRIPT, NO_ASYNC_LOADING, NO_MULTI])
         .reach(Reach::All),
     Command::new("wait", 3, wait)
         .summary("Waits until replicas have the changes of this client.")
         .syntax("numreplicas:integer timeout:integer")
         .since("3.0.0", Group::Generic)
+        .policy(Policy::Wait { is_on_disk: false })
         .complexity("O(1)")
         .categories(&[Categories::CONNECTION])
         .tips(&["request_policy:all_shards", "response_policy:agg_min"]),
@@ -296,6 +300,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Waits until the changes of this client are on the disks of nodes.")
         .syntax("numlocal:integer numreplicas:integer timeout:integer")
         .since("7.2.0", Group::Generic)
+        .policy(Policy::Wait { is_on_disk: true })
         .complexity("O(1)")
         .flags(&[BLOCKING])
         .categories(&[Categories::CONNECTION])

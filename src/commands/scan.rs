@@ -209,6 +209,10 @@ impl Found {
 pub(super) fn scan(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cursor = parse_cursor(ctx.args.at(1))?;
     let options = Options::parse(ctx.cursor(2), None)?;
+    if ctx.client.sees_one_server() {
+        super::cluster::scan_one_server(ctx, cursor, &options);
+        return Ok(());
+    }
     let (keyspace, mut found) = (&ctx.core.keyspace, Found::default());
     let visit = |record: &_| found.add(keyspace, &options, record);
     let next = match keyspace.slot_of_pattern(ctx.client.db, options.pattern) {

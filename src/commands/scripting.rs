@@ -25,7 +25,7 @@ pub(super) fn key_count(ctx: &Context<'_>, number: i64) -> Result<usize, Error> 
 /// Returns the slot of the declared keys. Returns `None` if there are no keys or no cluster.
 pub(super) fn slot_of(ctx: &Context<'_>, keys: usize) -> Option<Slot> {
     let routed = keys > 0 && ctx.core.config.cluster_enabled;
-    routed.then(|| Slot::of_key(ctx.args.at(3)))
+    routed.then(|| ctx.core.keyspace.sharding().slot_of(ctx.client.db, ctx.args.at(3)))
 }
 
 /// Shows the script to MONITOR clients. They must see the script before its commands.
@@ -233,6 +233,7 @@ const SCRIPT: &[Command] = &[
         .summary("Turns the Lua debugger on or off for this connection.")
         .syntax("<YES | SYNC | NO>:mode [engine@9.1.0]")
         .since("3.2.0", Group::Scripting)
+        .policy(Policy::Refused)
         .complexity("O(1)")
         .flags(&[NOSCRIPT])
         .categories(&[SCRIPTING]),
@@ -248,6 +249,7 @@ const SCRIPT: &[Command] = &[
         .summary("Deletes all cached scripts.")
         .syntax("[ASYNC | SYNC]:flush-type@6.2.0")
         .since("2.6.0", Group::Scripting)
+        .policy(Policy::AllNodes(Merge::AllSucceeded))
         .complexity("O(N) for N cached scripts")
         .flags(&[NOSCRIPT])
         .categories(&[SCRIPTING])
@@ -261,6 +263,7 @@ const SCRIPT: &[Command] = &[
     Command::new("script|kill", 2, kill)
         .summary("Stops the running script, unless it has changed data.")
         .since("2.6.0", Group::Scripting)
+        .policy(Policy::AllPrimaries(Merge::OneSucceeded))
         .complexity("O(1)")
         .flags(&[NOSCRIPT, ALLOW_BUSY])
         .categories(&[SCRIPTING])
@@ -269,6 +272,7 @@ const SCRIPT: &[Command] = &[
         .summary("Caches a script.")
         .syntax("script")
         .since("2.6.0", Group::Scripting)
+        .policy(Policy::AllNodes(Merge::AllSucceeded))
         .complexity("O(N) for N bytes of the script")
         .flags(&[NOSCRIPT, STALE])
         .categories(&[SCRIPTING])

@@ -8,7 +8,7 @@ use crate::core::info::Sections;
 use crate::core::{Core, Task};
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, scripts};
+use crate::dispatch::{Context, one_server, scripts};
 use crate::keyspace::Free;
 use crate::keyspace::Slot;
 use crate::resp::Error;
@@ -95,6 +95,16 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let sections = Sections::parse(ctx.args.iter_from(1));
     if sections.contains(Sections::MEMORY) {
         ctx.core.memory.update_peak(ctx.core.now.unix_s());
+    }
+    if ctx.client.is(ClientFlags::STANDALONE)
+        && ctx.is_alone()
+        && sections.contains(Sections::KEYSPACE)
+    {
+        one_server::forward_info(
+            ctx,
+            ctx.core.info(sections - Sections::KEYSPACE, Some(ctx.client)),
+        );
+        return Ok(());
     }
     let text = ctx.core.info(sections, Some(ctx.client));
     ctx.client.reply.verbatim("txt", text.as_bytes());
@@ -193,6 +203,7 @@ pub const COMMANDS: &[Command] = &[
     Command::new("dbsize", 1, dbsize)
         .summary("Returns the number of keys in the database.")
         .since("1.0.0", Group::Server)
+        .policy(Policy::AllSlots(Merge::Sum))
         .complexity("O(1)")
         .flags(&[READONLY, FAST])
         .categories(&[KEYSPACE])
@@ -201,6 +212,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Deletes all keys of all databases.")
         .syntax("[ASYNC@4.0.0 | SYNC@6.2.0]:flush-type")
         .since("1.0.0", Group::Server)
+        .policy(Policy::AllSlots(Merge::AllSucceeded))
         .complexity("O(N) for N keys of all databases")
         .flags(&[WRITE, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])
@@ -210,6 +222,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Deletes all keys of the database.")
         .syntax("[ASYNC@4.0.0 | SYNC@6.2.0]:flush-type")
         .since("1.0.0", Group::Server)
+        .policy(Policy::AllSlots(Merge::AllSucceeded))
         .complexity("O(N) for N keys of the database")
         .flags(&[WRITE, CHANGES_OTHER_KEYS])
         .categories(&[KEYSPACE, DANGEROUS])

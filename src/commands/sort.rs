@@ -128,9 +128,9 @@ impl<'a> Options<'a> {
 /// of the sorted key before its `*`. These options can read any key, so the user must be allowed to
 /// read all keys.
 fn check_other_keys(ctx: &Context<'_>, option: &str, pattern: Pattern<'_>) -> Result<(), Error> {
-    if ctx.core.keyspace.is_cluster()
+    if ctx.core.keyspace.slot_of_db(ctx.client.db).is_none()
         && let Pattern::Key { prefix, .. } = pattern
-        && Slot::of_prefix(prefix) != Some(ctx.key(1).slot())
+        && Slot::of_prefix(prefix) != Some(ctx.slot_of(&ctx.key(1)))
     {
         return Err(Error::err(format_args!(
             "{option} option of SORT denied in Cluster mode when keys formed by the pattern may be \

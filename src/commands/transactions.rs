@@ -2,7 +2,7 @@
 
 use crate::clients::client::ClientFlags;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, transaction};
+use crate::dispatch::{Context, one_server, transaction};
 use crate::resp::Error;
 
 pub fn multi(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -47,12 +47,13 @@ pub fn exec(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// WATCH key [key …]
 pub fn watch(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::MULTI) {
-        return Err(Error::err("WATCH inside MULTI is not allowed"));
+        return Err(Error::err(transaction::WATCH_IN_MULTI));
     }
     for index in 1..ctx.args.len() {
         let key = ctx.key(index);
         ctx.client.watch(&mut ctx.core.keyspace, &key);
     }
+    one_server::watch_slot(ctx);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -92,6 +93,7 @@ pub const COMMANDS: &[Command] = &[
         .summary("Makes the next transaction fail if one of the keys changes before EXEC.")
         .syntax("key...")
         .since("2.2.0", Group::Transactions)
+        .policy(Policy::Watch)
         .complexity("O(N) for N keys")
         .flags(&[NOSCRIPT, LOADING, STALE, FAST, ALLOW_BUSY, RUNS_IN_MULTI])
         .categories(&[TRANSACTION])

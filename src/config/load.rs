@@ -162,10 +162,6 @@ impl Config {
         if !self.cluster_seeds.is_empty() && !has_bus {
             return Some("cluster-seeds needs cluster-enabled yes, or failover-group");
         }
-        let standalone_ports = [self.standalone_port, self.standalone_tls_port];
-        if (standalone_ports != [0; 2] || self.startup.any_standalone_port) && !has_bus {
-            return Some("standalone-port needs cluster-enabled yes, or failover-group");
-        }
         if self.cluster_bootstrap_nodes > 0 && self.cluster_seeds.is_empty() {
             return Some("cluster-bootstrap-nodes needs cluster-seeds, which names the nodes");
         }
@@ -435,16 +431,6 @@ impl<'a> Loader<'a> {
         }
         if self.config.cluster_enabled && self.config.replicaof.is_some() {
             return Err(LoadError::whole("replicaof directive not allowed in cluster mode"));
-        }
-        let (databases, in_cluster) = (self.config.databases, self.config.cluster_databases);
-        if self.config.cluster_enabled && databases > in_cluster {
-            self.note(
-                LogLevel::Warning,
-                format!(
-                    "WARNING: Changing databases number from {databases} to {in_cluster} since we \
-                     are in cluster mode"
-                ),
-            );
         }
         self.config.databases = self.config.databases_in_use();
         self.config.normalize();

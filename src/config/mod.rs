@@ -131,9 +131,9 @@ impl Config {
         self.cluster_enabled || self.failover_group.is_some()
     }
 
-    /// The value of `databases`, or of `cluster-databases` in a cluster.
+    /// The value of `databases`, but in a cluster at least that of `cluster-databases`.
     pub(crate) fn databases_in_use(&self) -> u32 {
-        if self.cluster_enabled { self.cluster_databases } else { self.databases }
+        self.databases.max(if self.cluster_enabled { self.cluster_databases } else { 0 })
     }
 
     /// Sets the directory for files with relative names. The directory must exist. The node also

@@ -408,15 +408,8 @@ fn lines_that_are_accepted() {
     assert_eq!(get(&load("maxmemory 1gb\0garbage").unwrap(), "maxmemory"), "1073741824");
     load("list-max-ziplist-entries 1\nlua-replicate-commands yes\nsentinel\n\x0b\n").unwrap();
     let mut config = Config::default();
-    let notes = config.load_text(b"cluster-enabled yes").unwrap();
-    assert_eq!(config.databases, 1);
-    assert_eq!(
-        (notes[0].level, notes[0].text.as_str()),
-        (
-            LogLevel::Warning,
-            "WARNING: Changing databases number from 16 to 1 since we are in cluster mode"
-        )
-    );
+    config.load_text(b"cluster-enabled yes\ncluster-databases 20").unwrap();
+    assert_eq!(config.databases, 20);
 }
 
 #[test]

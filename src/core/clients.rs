@@ -3,9 +3,11 @@
 use super::{Actor, Core, Task};
 use crate::acl::{Context, Entry, Reason, UserId};
 use crate::clients::client::{Client, ClientFlags};
-use crate::clients::pubsub::Kind;
+use crate::clients::pubsub::{EventSource, Events, Kind};
 use crate::clients::{Clients, CloseReason, Env};
 use crate::config::TlsAuthClientsUser;
+use crate::forward::{self, Forwarding};
+use crate::resp::Encoded;
 
 /// Borrows only the fields of an [`Env`], so that the caller may change the other fields.
 macro_rules! clients_env {
@@ -28,6 +30,25 @@ impl Core {
         let result = operation(&mut self.clients, clients_env!(self));
         self.schedule_closes();
         result
+    }
+
+    /// Runs a step of forwarding, and publishes the keyspace events that have arrived.
+    pub fn forward(&mut self, step: fn(&mut Forwarding, &mut Clients, &forward::Env<'_>)) {
+        let env = forward::Env {
+            config: &self.config,
+            cluster: self.cluster.as_deref().expect("the standalone port needs a cluster"),
+            acl: &self.acl,
+            scripts: &self.scripts,
+            sharding: self.keyspace.sharding(),
+            connector: &self.connector,
+            tls: self.certificates.for_primary(),
+            ports: [self.ports.client, self.ports.tls],
+            now_ms: self.now.ms(),
+        };
+        step(&mut self.forwarding, &mut self.clients, &env);
+        for event in self.forwarding.take_events() {
+            self.with_clients(|clients, env| clients.publish_fed(env, Encoded(&event)));
+        }
     }
 
     /// Counts the clients that must be closed, and adds the tasks that close them.
@@ -122,13 +143,14 @@ impl Core {
     fn send_change_messages_now(&mut self, running: Option<&mut Client>) {
         let (modified, mut events) = (self.keyspace.take_modified(), self.keyspace.take_events());
         let pubsub = self.clients.pubsub();
-        if pubsub.len(Kind::Channel) + pubsub.len(Kind::Pattern) == 0 {
+        if pubsub.len(Kind::Channel) + pubsub.len(Kind::Pattern) == 0 && !self.clients.has_feeds() {
             events.clear();
         }
         let turn = if events.is_empty() { 0 } else { self.durability.turn_for_message() };
-        self.with_clients(|clients, env| {
-            clients.announce_changes(env, running, &modified, &events, turn);
-        });
+        let source =
+            if self.is_replica() { EventSource::ThisReplica } else { EventSource::ThisPrimary };
+        let events = Events { list: &events, turn, source };
+        self.with_clients(|clients, env| clients.announce_changes(env, running, &modified, events));
         self.keyspace.return_modified(modified);
         self.keyspace.set_noting_modified(self.clients.tracking().is_in_use());
     }

@@ -41,6 +41,11 @@ impl Ports {
         self.standalone.contains(&address.port())
     }
 
+    #[inline]
+    pub fn has_standalone(&self) -> bool {
+        self.standalone != [0; 2]
+    }
+
     /// Whether an address for clients belongs to `port` or `tls-port`.
     pub fn is_ordinary(&self, address: SocketAddr) -> bool {
         !self.is_sentinel(address) && !self.is_standalone(address)

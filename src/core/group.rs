@@ -90,6 +90,7 @@ impl Core {
         use ClientFlags as Flags;
         let stays = |client: &Client| {
             client.is(Flags::SENTINEL | Flags::REPLICA | Flags::PRIMARY | Flags::MONITOR)
+                || client.sees_one_server()
                 || client.created_ms <= since_ms
                 || matches!(client.blocked, Some(Blocked::Shutdown))
                 || client.awaits_view()

@@ -32,11 +32,12 @@ use crate::clients::Clients;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use crate::durability::{Durability, Voucher};
+use crate::forward::Forwarding;
 use crate::io::clock::LapClock;
 use crate::io::net::Connector;
 use crate::io::reclaimer::Reclaimer;
 use crate::io::tls::Certificates;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Sharding};
 use crate::log::Log;
 use crate::memory::Memory;
 use crate::migration::Migration;
@@ -91,6 +92,8 @@ pub struct Core {
     pub certificates: Certificates,
     /// Atomic slot migrations, and the connections of MIGRATE.
     pub migration: Migration,
+    /// The requests of the standalone port that other nodes serve.
+    pub forwarding: Forwarding,
 
     // ---- the event loop: time, and tasks for the node
     /// The time of the node. It is read once per turn of the loop, and after long units. Commands
@@ -141,7 +144,9 @@ pub struct Listening {
 impl Core {
     /// Creates a node with an empty keyspace. `command_names` are the full names by `CommandId`.
     pub fn new(config: Config, command_names: Vec<&'static str>, now: Now) -> Self {
-        let keyspace = Keyspace::new(config.databases as usize, config.cluster_enabled);
+        let sharded_dbs = config.cluster_enabled.then_some(config.cluster_databases as usize);
+        let keyspace =
+            Keyspace::with_sharding(config.databases as usize, sharded_dbs.map(Sharding::new));
         let identity = Identity {
             run_id: rng::hex_id(),
             started: now,
@@ -151,8 +156,10 @@ impl Core {
         };
         let (clients, scripts) = (Clients::default(), Scripts::new(config.redis_version));
         let memory = Memory::new(clients.reply_limits().clone(), scripts.limits.clone());
+        let mut rng = Rng::from_entropy();
         let mut core = Core {
             acl: Acl::default(),
+            log: Log::new(keyspace.sharding()),
             keyspace,
             cluster: None,
             autopilot: None,
@@ -172,13 +179,13 @@ impl Core {
             connector: Connector::default(),
             certificates: Certificates::default(),
             migration: Migration::default(),
+            forwarding: Forwarding::new(rng.next_u64()),
             now,
             aof: Aof::default(),
             voucher: Voucher::default(),
             durability: Durability::new(),
-            log: Log::default(),
             replication: Replication::default(),
-            rng: Rng::from_entropy(),
+            rng,
             identity,
             config,
         };

@@ -56,7 +56,7 @@ impl Core {
             unix_seconds: ended_us / 1_000_000,
             figure,
             args: command_log::shorten(args, &self.config, |index| unit.redacted.contains(index)),
-            peer: if by_script { "?:0".into() } else { client.peer.clone() },
+            peer: if by_script { "?:0".into() } else { client.origin().into() },
             name: if by_script { Box::default() } else { client.name.clone().unwrap_or_default() },
         };
         self.stats.command_log_mut(kind).push(entry, kind.entries_max(&self.config));

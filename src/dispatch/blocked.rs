@@ -35,6 +35,7 @@ use super::context::CallEnv;
 use super::execute::{self, Request, RunStats};
 use super::gates::{Admission, admit};
 use super::measure;
+use super::one_server::{Refused, pass_on};
 use super::registry::{Registered, Table};
 use crate::aof::Status;
 use crate::base::long_double::LongDouble;
@@ -260,7 +261,8 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
             return;
         }
         Err(error) => {
-            execute::refuse(core, client, Some(entry), &error);
+            let refused = Refused { entry, args, error: &error, has_waited: true };
+            execute::pass_on_or_refuse(core, client, table, refused);
             execute::end_request(client, Some(entry));
             return;
         }
@@ -314,6 +316,14 @@ fn put_back(core: &mut Core, mut client: Box<Client>) {
 fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: End<'_>) -> bool {
     let Some(kept) = stop_waiting(core, client) else { return false };
     client.reply.output.ensure_tail();
+    let (entry, args) = (table.by_id(kept.command), kept.args.args());
+    if let End::Failed(error) = end
+        && kept.has_changed_nothing()
+        && pass_on(core, client, table, Refused { entry, args, error, has_waited: true })
+    {
+        execute::end_request(client, Some(entry));
+        return true;
+    }
     let queued_before = client.reply.output.queued_bytes();
     let error = match (end, kept.awaited) {
         (End::Failed(error), _) => Some(error.clone()),
@@ -341,7 +351,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
     let (failed, dirty_before) = (error.is_some(), core.keyspace.dirty);
     let run_stats = RunStats { nanos: kept.nanos, failed, reply_bytes, dirty_before };
     let unit = Unit::new(core, Actor::Client);
-    finish(core, client, &unit, table.by_id(kept.command), kept.args.args(), run_stats);
+    finish(core, client, &unit, entry, args, run_stats);
     true
 }
 
@@ -396,6 +406,7 @@ pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
     let Some(client) = core.clients.by_id(id) else { return };
     let Some(Blocked::Waits(kept)) = &client.blocked else { return };
     let Some(key) = core.keyspace.first_awaited_key(waiter(client)) else { return };
+    let slot = core.keyspace.slot_of(client.db, &key);
     let query = Query {
         write: table.by_id(kept.command).command.flags.contains(Flags::WRITE),
         readonly: client.is(ClientFlags::READONLY),
@@ -408,7 +419,7 @@ pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
         // A failed cluster ends the wait, even if it still allows reads. The write that the client
         // waits for may never arrive.
         State::Fail => Route::Down,
-        State::Ok => cluster.router().route(std::iter::once(key.slot()), query, || census),
+        State::Ok => cluster.router().route(std::iter::once(slot), query, || census),
     };
     if let Some(error) = cluster.router().refusal(route, viewer(client)) {
         unblock(core, table, id, End::Failed(&error));

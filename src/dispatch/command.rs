@@ -6,6 +6,7 @@ use bitflags::bitflags;
 
 use super::context::Context;
 use super::keyspec::{self, KeyRange, KeyRef, KeySpec};
+use super::one_server::Policy;
 use crate::resp::{Args, Error};
 
 /// Runs a command. A handler parses all arguments before it changes data or replies. So if it
@@ -108,6 +109,8 @@ bitflags! {
         /// May read and change keys that are not among its arguments (FLUSHDB). Not shown by
         /// COMMAND INFO.
         const CHANGES_OTHER_KEYS = 1 << 34;
+        /// Names the client for which a link acts (CLIENT FORWARD). Not shown by COMMAND INFO.
+        const BEGINS_SECTION = 1 << 35;
     }
 }
 
@@ -327,6 +330,8 @@ pub struct Command {
     declared_reach: Option<Reach>,
     /// Hints for clients and proxies.
     pub tips: &'static [&'static str],
+    /// What the standalone port does with the command.
+    pub policy: Policy,
     /// The version of Redis that introduced the command.
     pub since: &'static str,
     /// The family that COMMAND DOCS names.
@@ -363,6 +368,7 @@ impl Command {
             channels: Channels::None,
             declared_reach: None,
             tips: &[],
+            policy: Policy::ByKeys,
             since: "1.0.0",
             group: Group::Generic,
             summary: "",
@@ -437,6 +443,11 @@ impl Command {
 
     pub(crate) const fn tips(mut self, tips: &'static [&'static str]) -> Self {
         self.tips = tips;
+        self
+    }
+
+    pub(crate) const fn policy(mut self, policy: Policy) -> Self {
+        self.policy = policy;
         self
     }
 

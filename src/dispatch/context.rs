@@ -7,7 +7,7 @@ use super::cursor::Cursor;
 use super::registry::Table;
 use crate::clients::Client;
 use crate::core::{Actor, CommandId, Core, Unit};
-use crate::keyspace::Key;
+use crate::keyspace::{Key, Slot};
 use crate::resp::{Args, Output};
 
 /// The parameters of a handler. The fields are public, so that a handler can borrow the keyspace
@@ -44,6 +44,30 @@ impl<'a> Context<'a> {
     #[inline(never)]
     fn hash_key(&self, index: usize) -> Key<'a> {
         self.core.keyspace.key(self.args.at(index))
+    }
+
+    /// The slot of a key in the selected database.
+    pub fn slot_of(&self, key: &Key<'_>) -> Slot {
+        self.core.keyspace.slot_of(self.client.db, key)
+    }
+
+    /// The number of databases that the client can use. A client of the ordinary port would
+    /// compute wrong slots for unsharded databases.
+    pub fn databases(&self) -> usize {
+        match self.client.sees_one_server() || self.client.replays() {
+            true => self.core.keyspace.databases(),
+            false => self.core.keyspace.ordinary_databases(),
+        }
+    }
+
+    /// Whether the client sees a cluster without numbered databases, as in Redis.
+    pub fn is_in_plain_cluster(&self) -> bool {
+        self.core.keyspace.is_cluster() && self.databases() == 1
+    }
+
+    /// Whether the client knows that it talks to a cluster node.
+    pub fn shows_cluster(&self) -> bool {
+        self.core.config.cluster_enabled && !self.client.sees_one_server()
     }
 
     pub fn container(&self) -> Option<CommandId> {

@@ -5,6 +5,8 @@
 pub use super::command::{Channels, Command, Group, Reach};
 pub use super::find_keys;
 pub use super::keyspec::{KeyRef, KeySpec};
+pub use super::one_server::Policy;
+pub use crate::forward::Merge;
 
 use super::command::{Categories, Flags};
 use super::keyspec::KeyFlags;
@@ -15,6 +17,7 @@ macro_rules! words {
     };
 }
 
+words!(Flags: BEGINS_SECTION);
 words!(Flags: WRITE READONLY DENYOOM ADMIN PUBSUB NOSCRIPT BLOCKING LOADING STALE SKIP_MONITOR
     SKIP_SLOWLOG ASKING FAST NO_AUTH MAY_REPLICATE NO_MANDATORY_KEYS PROTECTED NO_ASYNC_LOADING
     NO_MULTI ALLOW_BUSY TOUCHES_ARBITRARY_KEYS RUNS_IN_MULTI RUNS_QUEUE MOVES_KEYS SETS_ASKING

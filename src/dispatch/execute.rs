@@ -2,10 +2,11 @@
 //! statistics and the command logs. Also shows the command to clients that run MONITOR. EXEC and
 //! scripts run each of their commands with [`call_nested`].
 
-use super::command::Flags;
+use super::command::{Command, Flags};
 use super::context::{CallEnv, Context, EventLoop};
 use super::gates::{Admission, admit, check_form};
 use super::keyspec::{Search, keys_of};
+use super::one_server::{Refused, pass_on};
 use super::registry::{Registered, Table};
 use super::{audit, measure, propagate, transaction};
 use crate::base::redact;
@@ -83,6 +84,12 @@ impl<'a> Request<'a> {
         }
     }
 
+    /// The command of a request that is known to have one.
+    #[inline]
+    pub(super) fn command(&self) -> &'static Command {
+        self.entry.expect("an unknown command is refused").command
+    }
+
     /// Returns the key, unless the previous request has the same key.
     #[inline]
     pub fn new_key(&self) -> Option<&Key<'a>> {
@@ -158,7 +165,10 @@ pub fn process(
             core.clients.set_blocked(client, Some(Blocked::Postponed));
             outcome = Outcome::Postponed;
         }
-        Err(error) => refuse(core, client, Some(entry), &error),
+        Err(error) => {
+            let refused = Refused { entry, args: request.args, error: &error, has_waited: false };
+            pass_on_or_refuse(core, client, table, refused);
+        }
     }
     core.running.end();
     // A command that waits is not finished yet.
@@ -240,6 +250,13 @@ fn refuse_unknown(core: &mut Core, client: &mut Client, table: &Table, args: Arg
 /// HTTP requests to this port.
 fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"host:") || name.eq_ignore_ascii_case(b"post")
+}
+
+#[cold]
+pub(super) fn pass_on_or_refuse(core: &mut Core, client: &mut Client, table: &Table, it: Refused) {
+    if !pass_on(core, client, table, it) {
+        refuse(core, client, Some(it.entry), it.error);
+    }
 }
 
 /// Replies to a command that a gate refused. After MULTI, this also makes EXEC fail.
@@ -580,7 +597,7 @@ fn format_line(core: &Core, client: &Client, unit: &Unit, args: Args<'_>) -> Vec
         line.extend_from_slice(b"unix:");
         line.extend_from_slice(core.config.unixsocket.as_deref().unwrap_or_default());
     } else {
-        line.extend_from_slice(client.peer.as_bytes());
+        line.extend_from_slice(client.origin().as_bytes());
     }
     line.push(b']');
     for (index, arg) in args.iter_from(0).enumerate() {

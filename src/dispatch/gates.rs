@@ -6,6 +6,7 @@
 use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::Request;
+use super::one_server::check_scope;
 use super::registry::{Registered, Table};
 use super::{due_keys, group, keyspec, rights, saving, scripts};
 use crate::clients::Client;
@@ -48,14 +49,20 @@ pub fn admit(
     let flags = entry.command.flags;
     check_user(core, client, actor, entry, request)?;
     if let Some(cluster) = core.cluster.as_deref()
-        && !is_served_here(cluster, entry, request)
+        && !is_served_here(core, cluster, client.db, entry, request)
     {
+        if client.sees_one_server()
+            && let Err(error) = check_scope(core, cluster, client, env, entry.command, args)
+        {
+            return redirect(core, client, actor, error);
+        }
         let checked = match cluster.settings.is_group() {
             false => ClusterGate { core, cluster, table: env.table }.check(client, entry, args),
             // Clients must find the primary whatever the state of this node's data is.
             true if client.is(ClientFlags::SENTINEL) => {
                 return check_subscriber(client, entry).map(|()| Admission::Run);
             }
+            true if client.sees_one_server() => Ok(()),
             true => group::check(core, cluster, client, actor, entry, args),
         };
         if let Err(error) = checked {
@@ -127,9 +134,16 @@ pub(super) fn check_form(
 
 /// Whether a request has one key, and this node serves the slot of that key.
 #[inline(always)] // every request to a cluster node runs this
-fn is_served_here(cluster: &Cluster, entry: &Registered, request: &Request<'_>) -> bool {
+fn is_served_here(
+    core: &Core,
+    cluster: &Cluster,
+    db: usize,
+    entry: &Registered,
+    request: &Request<'_>,
+) -> bool {
     let serves = |(_, key): &(usize, Key<'_>)| {
-        entry.command.is_routed_by_one_key() && cluster.routing.serves(key.slot())
+        entry.command.is_routed_by_one_key()
+            && cluster.routing.serves(core.keyspace.slot_of(db, key))
     };
     request.key.as_ref().is_some_and(serves)
 }
@@ -384,7 +398,8 @@ fn check_script(
     let keeps_slot = core.config.cluster_enabled && !limits.cross_slot && !client.is_obeyed();
     if keeps_slot && entry.command.is_routed() {
         let first = keyspec::routed(entry.command, args).next();
-        if let Some(slot) = first.map(|index| Slot::of_key(args.at(index)))
+        let sharding = core.keyspace.sharding();
+        if let Some(slot) = first.map(|index| sharding.slot_of(client.db, args.at(index)))
             && *limits.slot.get_or_insert(slot) != slot
         {
             let message = "Script attempted to access keys that do not hash to the same slot";
@@ -401,7 +416,7 @@ fn check_script(
 
 /// In subscribed mode under RESP2, only a few commands are allowed.
 #[inline]
-fn check_subscriber(client: &Client, entry: &Registered) -> Result<(), Error> {
+pub(super) fn check_subscriber(client: &Client, entry: &Registered) -> Result<(), Error> {
     let listens = client.is(ClientFlags::PUBSUB) && client.reply.protocol == Protocol::Resp2;
     if !listens || entry.command.flags.contains(Flags::SUBSCRIBER) {
         return Ok(());
@@ -505,6 +520,10 @@ impl ClusterGate<'_> {
         if client.is(ClientFlags::IMPORTER) {
             return self.check_import(client, entry.command, args);
         }
+        // `check_scope` has routed the request by the slot of its database.
+        if self.core.keyspace.sharding().is_unsharded(client.db) {
+            return Ok(());
+        }
         let query = self.query(client, entry, args);
         let route = if entry.command.flags.contains(Flags::RUNS_QUEUE) {
             let slots = self.queue(client).flat_map(|(command, args)| routed_keys(command, args));
@@ -527,7 +546,8 @@ impl ClusterGate<'_> {
         command: &Command,
         args: Args<'_>,
     ) -> Result<(), Error> {
-        let receives = |key| self.core.migration.slots.receives(client.id, Slot::of_key(key));
+        let slot = |key| self.core.keyspace.sharding().slot_of(client.db, key);
+        let receives = |key| self.core.migration.slots.receives(client.id, slot(key));
         match routed_keys(command, args).all(receives) {
             true => Ok(()),
             false => Err(Error::err("The key does not belong to the slot migration")),
@@ -560,7 +580,7 @@ impl ClusterGate<'_> {
     fn count_alone(&self, client: &Client, command: &Command, args: Args<'_>) -> Census {
         let queued = client.transaction.as_ref().map_or(0, |open| open.flags);
         if Flags::from_bits_retain(queued).contains(Flags::SELECTS_DB)
-            && self.core.keyspace.databases() > 1
+            && self.core.keyspace.ordinary_databases() > 1
         {
             // The command will run in another database. EXEC looks for the keys there.
             return Census::default();

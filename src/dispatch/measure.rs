@@ -38,20 +38,26 @@ pub(super) fn record(
             core.log_command(kind, figure, unit, client, args);
         }
     }
+    let sharding = core.keyspace.sharding();
+    let first_key = || {
+        let key = args.at(keyspec::routed(entry.command, args).next()?);
+        Some((sharding.slot_of(client.db, key), key))
+    };
     if core.counts_slots() {
         let has_changed = core.keyspace.dirty != run_stats.dirty_before;
         let output_bytes = cost.output_bytes + replicated_bytes(core, has_changed, input_bytes);
-        add_to_slot(core, unit.actor, entry, args, SlotCost { output_bytes, ..cost });
+        let slot = first_key().map(|(slot, _)| slot);
+        add_to_slot(core, unit.actor, entry, slot, SlotCost { output_bytes, ..cost });
     }
     if let Some(usage) = core.stats.slot_usage.as_mut().filter(|usage| usage.wants_samples()) {
-        usage.add_sample(keyspec::routed(entry.command, args).next().map(|index| args.at(index)));
+        usage.add_sample(first_key());
     }
     // The declared keys of a script get the cost of the whole script.
     if core.stats.hot_keys.as_deref().is_some_and(HotKeys::is_running)
         && !matches!(unit.actor, Actor::Script(_))
     {
         let cost = Cost { nanos: cost.nanos, bytes: cost.input_bytes + cost.output_bytes };
-        add_to_keys(core, entry, args, cost);
+        add_to_keys(core, client.db, entry, args, cost);
     }
 }
 
@@ -70,11 +76,10 @@ fn add_to_slot(
     core: &mut Core,
     actor: Actor,
     entry: &Registered,
-    args: Args<'_>,
+    mut slot: Option<Slot>,
     mut cost: SlotCost,
 ) {
     let (command, slots) = (entry.command, &mut core.stats.slots);
-    let mut slot = keyspec::routed(command, args).next().map(|index| Slot::of_key(args.at(index)));
     match actor {
         Actor::Exec => return slots.nested.add(slot, cost.input_bytes),
         Actor::Script(_) => return slots.nested.add(slot, 0),
@@ -93,12 +98,13 @@ fn add_to_slot(
     }
 }
 
-fn add_to_keys(core: &mut Core, entry: &Registered, args: Args<'_>, cost: Cost) {
+fn add_to_keys(core: &mut Core, db: usize, entry: &Registered, args: Args<'_>, cost: Cost) {
     let mut keys = Vec::new();
     if let Some(hot_keys) = &mut core.stats.hot_keys
         && keys_of(entry.command, args, Search::Keys, &mut keys).is_ok()
+        && !keys.is_empty()
     {
         let names: Vec<&[u8]> = keys.iter().map(|key| args.at(key.index)).collect();
-        hot_keys.add(&names, cost, &mut core.rng);
+        hot_keys.add(core.keyspace.sharding().slot_of(db, names[0]), &names, cost, &mut core.rng);
     }
 }

@@ -3,7 +3,8 @@
 //! command names: flags in the declaration of a command describe its special behaviour.
 //!
 //! The declaration of a command names its keys. So `gates.rs` decides about redirection and rights
-//! before the command runs. `blocked.rs` has the commands that wait.
+//! before the command runs. `blocked.rs` has the commands that wait. `one_server/` comes before
+//! the gates for the clients of the standalone port.
 
 mod audit;
 pub mod blocked;
@@ -20,6 +21,7 @@ pub mod gates;
 mod group;
 pub mod keyspec;
 mod measure;
+pub mod one_server;
 mod overlay;
 mod propagate;
 pub mod registry;

@@ -33,7 +33,7 @@ impl Overlay {
     pub fn new(node: &Core) -> Self {
         let mut config = node.config.clone();
         config.cluster_enabled = false;
-        config.databases = node.keyspace.databases() as _;
+        config.databases = node.keyspace.ordinary_databases() as _;
         let core = Box::new(Core::new(config, node.identity.command_names.clone(), node.now));
         Overlay { core, named: BTreeSet::new(), is_complete: false, copied_bytes: 0 }
     }
@@ -70,7 +70,8 @@ impl Overlay {
             return Ok(());
         }
         let key = node.key(name);
-        let found = (0..node.databases()).filter_map(|db| Some((db, node.peek(db, &key)?)));
+        let found =
+            (0..node.ordinary_databases()).filter_map(|db| Some((db, node.peek(db, &key)?)));
         self.copy(found.collect(), name.len())?;
         self.named.insert(name.to_vec());
         Ok(())
@@ -80,7 +81,8 @@ impl Overlay {
         if node.total_keys() > OVERLAY_KEYS_MAX {
             return Err(TOO_LARGE);
         }
-        let all = (0..node.databases()).flat_map(|db| node.iter(db).map(move |it| (db, it)));
+        let all =
+            (0..node.ordinary_databases()).flat_map(|db| node.iter(db).map(move |it| (db, it)));
         let is_wanted = |it: &Record| !node.is_expired(it) && !self.named.contains(it.key());
         let wanted = all.filter(|(_, record)| is_wanted(record)).collect();
         self.copy(wanted, 0)?;

@@ -196,6 +196,14 @@ pub(super) fn may_run(core: &Core, client: &Client, entry: &Registered, args: Ar
             .is_some_and(|user| denied(user, Dbs::of(core, client), entry, args).is_ok())
 }
 
+/// Works like [`may_run`] for a client that has logged in, and is faster for most requests.
+#[inline]
+pub(super) fn permits(core: &Core, client: &Client, entry: &Registered, request: &Request) -> bool {
+    client.is(ClientFlags::ALL_RIGHTS)
+        || core.acl.get(client.user).is_some_and(|it| may_use_key(it, client.db, entry, request))
+        || may_run(core, client, entry, request.args)
+}
+
 /// Adds a refusal to ACL LOG. Returns the error for the client or the script.
 #[cold]
 fn refuse(

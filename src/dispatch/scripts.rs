@@ -82,7 +82,7 @@ pub(super) fn run_with_host(
     job: Job<'_>,
     start: impl FnOnce(&mut ScriptHost<'_>, &mut Reply) -> Finished,
 ) -> Result<(), Error> {
-    let limits = limits(ctx.core, &job)?;
+    let limits = limits(&job, ctx.core.keyspace.slot_of_db(ctx.client.db).is_none())?;
     // The gates have checked only scripts that declare flags.
     let allows_stale = job.flags.contains(ScriptFlags::ALLOW_STALE) || ctx.client.is_obeyed();
     if !allows_stale && refuses_stale_data(ctx.core) {
@@ -141,6 +141,17 @@ pub fn memory_limits<'c>(ctx: &'c Context<'_>) -> Option<&'c Arc<ReplyLimits>> {
     (!ctx.client.is_obeyed()).then_some(&ctx.core.scripts.limits)
 }
 
+/// Caches a script as EVAL does, without running it. An error is left to the node that runs it.
+pub(super) fn define(core: &mut Core, text: &[u8]) {
+    if core.scripts.running.is_none()
+        && let Ok(mut engine) = core.scripts.take_engine()
+    {
+        engine.limit_memory(Some(&core.scripts.limits));
+        let _ = engine.define(text);
+        core.scripts.put_engine(engine);
+    }
+}
+
 /// Writes the reply for a script that failed.
 fn fail(core: &mut Core, client: &mut Client, command: CommandId, name: &[u8], failure: &Failure) {
     let line = failure.describe(name);
@@ -165,10 +176,10 @@ fn note_error(core: &mut Core, command: CommandId, line: &[u8], counted: bool) {
 
 /// Returns the limits of a script, or an error if the script must not start (Redis:
 /// scriptPrepareForRun). The gates have already checked the flags that the script declares.
-fn limits(core: &Core, job: &Job<'_>) -> Result<ScriptLimits, Error> {
+fn limits(job: &Job<'_>, is_sharded: bool) -> Result<ScriptLimits, Error> {
     let flags = job.flags;
     let has_header = !flags.contains(ScriptFlags::NO_HEADER);
-    if has_header && flags.contains(ScriptFlags::NO_CLUSTER) && core.config.cluster_enabled {
+    if has_header && flags.contains(ScriptFlags::NO_CLUSTER) && is_sharded {
         return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
     }
     let writes = !flags.contains(ScriptFlags::NO_WRITES);

@@ -14,6 +14,8 @@ use crate::resp::{Args, Error};
 /// A transaction of at most this many bytes leaves its memory to the next transaction.
 const SPARE_BYTES_MAX: usize = 16 * 1024;
 
+pub const WATCH_IN_MULTI: &str = "WATCH inside MULTI is not allowed";
+
 pub fn begin(core: &mut Core, client: &mut Client) {
     client.flags |= ClientFlags::MULTI;
     client.transaction = Some(core.clients.new_transaction());

@@ -250,6 +250,8 @@ impl Durability {
             client.reply.output.reset();
             (client.waits_for_turn, client.held_messages) = Default::default();
             client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+            // An entry would take the error for the rest of a reply, or for another client's reply.
+            client.reply.muted |= client.is(ClientFlags::FORWARDED);
             client.id
         })
     }

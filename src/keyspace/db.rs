@@ -30,6 +30,8 @@ pub(super) type Tables = Vec<SlotTable>;
 pub struct Db {
     /// The number of slots: 1 or `SLOTS`.
     slots: usize,
+    /// The slot of all keys, if the database is unsharded.
+    only_slot: Option<Slot>,
     /// Empty until the first key arrives.
     tables: Tables,
     counts: Counts,
@@ -61,15 +63,27 @@ struct ExpiryWalk {
 }
 
 impl Db {
-    pub(super) fn new(slots: usize) -> Self {
+    pub(super) fn new(slots: usize, only_slot: Option<Slot>) -> Self {
         Db {
             slots,
+            only_slot,
             tables: Vec::new(),
             counts: Counts::default(),
             hidden: None,
             avg_ttl: 0,
             expiry_walk: ExpiryWalk::default(),
         }
+    }
+
+    /// An empty database of the same kind.
+    pub(super) fn new_alike(&self) -> Db {
+        Db::new(self.slots, self.only_slot)
+    }
+
+    /// The key with the slot that it has in this database.
+    #[inline(always)]
+    fn place<'a>(&self, key: &Key<'a>) -> Key<'a> {
+        Key { slot: self.only_slot.unwrap_or(key.slot), ..*key }
     }
 
     #[inline]
@@ -110,7 +124,7 @@ impl Db {
     #[inline]
     pub(super) fn get(&self, key: &Key<'_>) -> Option<&Record> {
         audit::key(key.bytes, Use::Read);
-        self.table(key.slot)?.get(key)
+        self.table(self.place(key).slot)?.get(key)
     }
 
     #[inline]
@@ -121,6 +135,7 @@ impl Db {
         snapshot: &'t mut Snapshot,
     ) -> Probe<'t> {
         audit::key(key.bytes, Use::Read);
+        let key = &self.place(key);
         match self.tables.get_mut(key.slot.index()) {
             Some(table) => table.probe(key, now_ms, (&mut self.counts, snapshot)),
             None => Probe::Vacant,
@@ -169,6 +184,7 @@ impl Db {
     ) -> Option<Record> {
         audit::key(key.bytes, Use::Change);
         self.make_tables();
+        let key = &self.place(key);
         self.tables[key.slot.index()].insert(key, record, (&mut self.counts, snapshot))
     }
 
@@ -179,13 +195,14 @@ impl Db {
         snapshot: &'t mut Snapshot,
     ) -> Option<Removable<'t>> {
         audit::key(key.bytes, Use::Read);
+        let key = &self.place(key);
         self.tables.get_mut(key.slot.index())?.removable(key, (&mut self.counts, snapshot))
     }
 
     /// Takes out all tables. The database is empty afterwards.
     pub(super) fn take_tables(&mut self) -> Tables {
         audit::any_key(Use::Change);
-        let mut emptied = Db { hidden: self.hidden.take(), ..Db::new(self.slots) };
+        let mut emptied = Db { hidden: self.hidden.take(), ..self.new_alike() };
         emptied.set_label(self.label());
         std::mem::replace(self, emptied).tables
     }
@@ -382,6 +399,7 @@ impl Db {
         (total > 0).then(|| counts.slot_of_nth(rng.below(total) as usize))
     }
 
+    /// Like the next two, this misses in an unsharded database, so that all others pay nothing.
     #[inline]
     pub(super) fn prefetch_table(&self, key: &Key<'_>) {
         if let Some(table) = self.table(key.slot) {

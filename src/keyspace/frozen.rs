@@ -166,7 +166,7 @@ impl Keyspace {
                 _ => continue,
             };
             let key = self.key(&name);
-            if slot.is_none_or(|slot| slot == key.slot)
+            if slot.is_none_or(|slot| slot == self.slot_of(db, &key))
                 && let Probe::Live(mut record) =
                     self.dbs[db].probe(&key, i64::MIN, &mut self.snapshot)
             {

@@ -29,6 +29,7 @@ mod garbage;
 mod hidden;
 mod local_expiry;
 pub mod modified;
+mod sharding;
 mod slot;
 mod slot_set;
 mod slot_table;
@@ -50,6 +51,7 @@ pub use access::AccessMode;
 pub use defrag::DefragStats;
 pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
 pub use garbage::{Free, Garbage};
+pub use sharding::Sharding;
 pub use slot::{Slot, SlotFinder};
 pub use slot_set::{SLOT_BYTES, SlotSet, all_slots};
 pub use slot_table::RecordMut;
@@ -77,6 +79,8 @@ use watched::WatcherId;
 pub struct Key<'a> {
     bytes: &'a [u8],
     hash: u64,
+    /// The slot in a sharded database. A batch of requests hashes its keys before a SELECT in it
+    /// has run, so only [`Keyspace::slot_of`] knows the real slot.
     slot: Slot,
 }
 
@@ -95,12 +99,6 @@ impl<'a> Key<'a> {
     #[inline]
     pub fn hash(&self) -> u64 {
         self.hash
-    }
-
-    /// Returns the slot of the key. Always 0 without cluster mode.
-    #[inline]
-    pub fn slot(&self) -> Slot {
-        self.slot
     }
 }
 
@@ -162,6 +160,7 @@ pub enum Expiry {
 pub struct Keyspace {
     dbs: Vec<Db>,
     cluster: bool,
+    sharding: Sharding,
     now_ms: i64,
     expire_mode: ExpireMode,
     /// See [`Keyspace::logs_shown_expiry`].
@@ -181,11 +180,19 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
+    #[cfg(any(test, fuzzing, feature = "internals"))]
     pub fn new(databases: usize, cluster: bool) -> Self {
+        Keyspace::with_sharding(databases, cluster.then(Sharding::default))
+    }
+
+    /// `sharding` is `None` without cluster mode.
+    pub fn with_sharding(databases: usize, sharding: Option<Sharding>) -> Self {
+        let (cluster, sharding) = (sharding.is_some(), sharding.unwrap_or_default());
         let slots = if cluster { SLOTS } else { 1 };
         Keyspace {
-            dbs: (0..databases).map(|_| Db::new(slots)).collect(),
+            dbs: (0..databases).map(|db| Db::new(slots, sharding.slot_of_db(db))).collect(),
             cluster,
+            sharding,
             now_ms: 0,
             expire_mode: ExpireMode::default(),
             logs_shown_expiry: false,
@@ -227,9 +234,32 @@ impl Keyspace {
         self.cluster
     }
 
-    /// Whether this is a cluster node without numbered databases, as in Redis.
-    pub fn is_plain_cluster(&self) -> bool {
-        self.cluster && self.dbs.len() == 1
+    #[inline]
+    pub fn sharding(&self) -> Sharding {
+        self.sharding
+    }
+
+    /// The number of databases that the ordinary port shows: all but the unsharded ones.
+    pub fn ordinary_databases(&self) -> usize {
+        self.sharding.count_sharded(self.dbs.len())
+    }
+
+    /// The slot of all keys of a database, if they have the same. That is 0 without cluster mode.
+    #[inline]
+    pub fn slot_of_db(&self, db: usize) -> Option<Slot> {
+        if self.cluster { self.sharding.slot_of_db(db) } else { Some(Slot(0)) }
+    }
+
+    /// The slot of a key. Always 0 without cluster mode.
+    #[inline]
+    pub fn slot_of(&self, db: usize, key: &Key<'_>) -> Slot {
+        self.sharding.slot_of_db(db).unwrap_or(key.slot)
+    }
+
+    /// Whether this node can hold a database of a file or a node with the sharding `theirs`.
+    pub fn can_hold(&self, db: usize, theirs: Sharding) -> bool {
+        let is_same = self.sharding.is_unsharded(db) == theirs.is_unsharded(db);
+        db < self.dbs.len() && (is_same || !self.cluster)
     }
 
     /// Hashes a key. Call this once for each key of a request.
@@ -836,7 +866,7 @@ impl Keyspace {
     pub fn take_events(&mut self) -> Vec<Event> {
         let mut events = std::mem::take(&mut self.effects.events.queue);
         if self.hidden.is_some() {
-            events.retain(|event| !self.is_hidden(Slot::of_key(&event.key)));
+            events.retain(|event| !self.is_hidden(self.sharding.slot_of(event.db, &event.key)));
         }
         events
     }

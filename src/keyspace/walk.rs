@@ -43,13 +43,13 @@ impl Keyspace {
         cursor
     }
 
-    /// In cluster mode, returns the slot of all keys that match a pattern, if the pattern decides
-    /// it. Returns `None` for a hidden slot, which the walks over all slots leave out.
+    /// In a sharded database, returns the slot of all keys that match a pattern, if there is one.
+    /// Returns `None` for a hidden slot, which the walks over all slots leave out.
     pub fn slot_of_pattern(&self, db: usize, pattern: &[u8]) -> Option<Slot> {
-        let db = &self.dbs[db];
-        if db.slot_bits() == 0 {
+        if self.slot_of_db(db).is_some() {
             return None;
         }
+        let db = &self.dbs[db];
         Slot::of_pattern(pattern).filter(|&slot| !db.counts(TableKind::Keys).is_hidden(slot))
     }
 

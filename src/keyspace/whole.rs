@@ -4,7 +4,6 @@ use super::audit::{self, Use};
 use super::db::{Db, Tables};
 use super::watched::Replacement;
 use super::{Free, Key, Keyspace};
-use crate::base::limits::SLOTS;
 use crate::value::Record;
 
 /// Databases that are not in the keyspace.
@@ -70,8 +69,7 @@ impl Keyspace {
     }
 
     pub fn new_databases(&self) -> Databases {
-        let slots = if self.cluster { SLOTS } else { 1 };
-        Databases(self.dbs.iter().map(|_| Db::new(slots)).collect())
+        Databases(self.dbs.iter().map(Db::new_alike).collect())
     }
 
     /// Exchanges all databases without reporting keys as changed.

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use super::FileOnlyChange;
 use super::blocks::Blocks;
+use crate::keyspace::Sharding;
 use crate::resp::{Blob, write_command, write_header};
 
 const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
@@ -18,6 +19,7 @@ const SHARED_BYTES_MIN: usize = 1024 * 1024;
 /// Commands that go to the log when their unit ends.
 #[derive(Debug, Default)]
 pub struct Effects {
+    pub(super) sharding: Sharding,
     /// Each shared argument, after the bytes that precede it.
     shared: Vec<(Vec<u8>, Blob)>,
     /// The length of all parts of `shared`.
@@ -141,7 +143,7 @@ impl Effects {
     fn select(&mut self, db: usize) {
         if self.selected != Some(db) {
             self.selected = Some(db);
-            write_select(&mut self.bytes, db);
+            write_select(&mut self.bytes, db, self.sharding);
         }
     }
 
@@ -156,8 +158,9 @@ impl Effects {
 
     /// Takes out the effects of a running unit, so that other units can run in between.
     pub(super) fn suspend(&mut self) -> Effects {
-        let selected = self.selected_before;
-        let others = Effects { selected, selected_before: selected, ..Effects::default() };
+        let (selected, sharding) = (self.selected_before, self.sharding);
+        let others =
+            Effects { sharding, selected, selected_before: selected, ..Effects::default() };
         std::mem::replace(self, others)
     }
 
@@ -170,7 +173,7 @@ impl Effects {
             && self.selected != Some(db)
         {
             let mut bytes = Vec::new();
-            write_select(&mut bytes, db);
+            write_select(&mut bytes, db, self.sharding);
             for range in &mut suspended.replicas_only {
                 *range = range.start + bytes.len()..range.end + bytes.len();
             }
@@ -240,11 +243,15 @@ fn append_bound(log: &mut Blocks, command: &[u8], is_replicas_only: bool) {
     }
 }
 
+/// How the log spells SELECT for an unsharded database. Each server accepts that. But a cluster
+/// node with another `cluster-databases` can see that it would put the keys into wrong slots.
+pub const SELECT_UNSHARDED: &[u8] = b"Select";
+
 /// Appends the command SELECT.
-pub fn write_select(out: &mut Vec<u8>, db: usize) {
+pub fn write_select(out: &mut Vec<u8>, db: usize, sharding: Sharding) {
+    let name = if sharding.is_unsharded(db) { SELECT_UNSHARDED } else { b"SELECT" };
     let number = itoa::Buffer::new().format(db).to_string();
-    let select: [&[u8]; 2] = [b"SELECT", number.as_bytes()];
-    write_command(out, select.into_iter());
+    write_command(out, [name, number.as_bytes()].into_iter());
 }
 
 #[cfg(test)]

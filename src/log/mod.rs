@@ -17,8 +17,9 @@ mod position;
 use bytes::Bytes;
 
 use self::blocks::Blocks;
-pub use self::effects::{Effects, write_select};
+pub use self::effects::{Effects, SELECT_UNSHARDED, write_select};
 pub use self::position::{History, Position, ReplicationId};
+use crate::keyspace::Sharding;
 use crate::resp::Blob;
 
 /// A reader of the log.
@@ -88,6 +89,18 @@ impl Default for Log {
             has_exports: false,
             is_copy: false,
         }
+    }
+}
+
+impl Log {
+    pub fn new(sharding: Sharding) -> Log {
+        let mut log = Log::default();
+        log.effects.sharding = sharding;
+        log
+    }
+
+    pub fn sharding(&self) -> Sharding {
+        self.effects.sharding
     }
 }
 

@@ -1,5 +1,5 @@
 //! Moves keys to other nodes. `slots` moves whole slots in the background. `libraries.rs` gives a
-//! new shard the function libraries.
+//! new shard the function libraries. `handshake.rs` logs in to another node.
 //!
 //! This file sends keys for MIGRATE, and keeps the connections for later calls. The event
 //! loop is blocked until the target has replied.
@@ -10,6 +10,7 @@
 //!
 //! `transfer.rs` sends the requests of one call and reads their replies.
 
+pub mod handshake;
 pub mod libraries;
 pub mod slots;
 mod transfer;

@@ -93,12 +93,11 @@ impl HotKeys {
         }
     }
 
-    /// Counts a command. Each of its keys gets an equal part of the cost.
-    pub fn add(&mut self, keys: &[&[u8]], cost: Cost, rng: &mut Rng) {
-        let Some(first) = keys.first() else { return };
+    /// Counts a command with at least one key. Each of its keys gets an equal part of the cost.
+    pub fn add(&mut self, slot: Slot, keys: &[&[u8]], cost: Cost, rng: &mut Rng) {
         self.all.add(cost);
         let slots = self.options.slots.as_ref();
-        if slots.is_some_and(|slots| !slots.contains(&Slot::of_key(first).0)) {
+        if slots.is_some_and(|slots| !slots.contains(&slot.0)) {
             return;
         }
         self.selected.add(cost);

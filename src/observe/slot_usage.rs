@@ -101,8 +101,8 @@ impl SlotUsage {
         self.sampled_ms.is_none() && self.samples.len() < SAMPLES_PER_STEP
     }
 
-    pub fn add_sample(&mut self, key: Option<&[u8]>) {
-        self.samples.push(key.map(|key| (Slot::of_key(key), name(key))));
+    pub fn add_sample(&mut self, key: Option<(Slot, &[u8])>) {
+        self.samples.push(key.map(|(slot, key)| (slot, name(key))));
     }
 
     pub fn is_complete(&self) -> bool {

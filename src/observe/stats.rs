@@ -76,6 +76,8 @@ pub struct Stats {
     pub net_input_bytes: u64,
     /// Number of failed commands from the primary.
     pub unexpected_errors: u64,
+    /// The requests of the standalone port that have gone over links.
+    pub forwarded_requests: u64,
     pub net_repl_input_bytes: u64,
     pub net_output_bytes: u64,
     pub reads_processed: u64,

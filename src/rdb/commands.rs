@@ -31,10 +31,6 @@ pub fn write_header(out: &mut Vec<u8>, stamp_s: Option<u64>, functions: &[Vec<u8
     }
 }
 
-pub fn write_select(out: &mut Vec<u8>, db: usize) {
-    write_command(out, [&b"SELECT"[..], db.to_string().as_bytes()].into_iter());
-}
-
 /// Appends the commands that create a key.
 pub fn write_record(out: &mut impl Output, record: View<'_>) {
     Base { out }.record(record);

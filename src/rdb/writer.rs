@@ -22,15 +22,25 @@ use crate::base::limits::{
     COPIED_BYTES_MAX, COPIED_EFFORT_MAX, COPIED_FOR_WRITE_DIVISOR, RDB_PIECE_BYTES,
     SNAPSHOT_KEPT_BYTES_MAX, SNAPSHOT_PACKED_BYTES_MAX,
 };
-use crate::keyspace::Keyspace;
 use crate::keyspace::snapshot::{Head, Recorder, Remains, Room, Size, Used};
-use crate::log::Position;
+use crate::keyspace::{Keyspace, Sharding};
+use crate::log::{Position, write_select};
 use crate::value::frozen::{Batch, Charge, Meter};
 use crate::value::record::{Lent, View};
 use crate::value::{Record, ValueRef};
 
 /// The name of the information that only this program writes: its own version.
 pub const OWN_VERSION_FIELD: &str = "redis-rust-ver";
+/// The field with the number of sharded databases. Only the file of a cluster node has it.
+const SHARDING_FIELD: &str = "cluster-databases";
+
+/// Returns the sharding of a file, if this field of the file names it.
+pub fn sharding_in(name: &[u8], value: &[u8]) -> Option<Sharding> {
+    if name != SHARDING_FIELD.as_bytes() {
+        return None;
+    }
+    str::from_utf8(value).ok()?.parse().ok().map(Sharding::new)
+}
 
 /// The format of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -160,6 +170,7 @@ pub struct Collector<P: Parts> {
     compress: bool,
     /// The database that was selected last.
     db: Option<usize>,
+    sharding: Sharding,
     /// The parts that wait for the end of a frozen table, and their weight. `None` between tables.
     held: Option<(Vec<Part>, Charge)>,
     divisor: usize,
@@ -170,6 +181,7 @@ impl<P: Parts> Collector<P> {
     /// database.
     pub fn begin(keyspace: &Keyspace, options: &FileOptions, parts: P) -> Self {
         let (mut piece, form, divisor) = (Piece::default(), options.form, options.divisor);
+        let sharding = keyspace.sharding();
         if let Form::Commands { stamp_s } = options.form {
             commands::write_header(&mut piece.bytes, stamp_s, &options.functions);
             for entry in &options.shard_entries {
@@ -181,18 +193,23 @@ impl<P: Parts> Collector<P> {
                 form,
                 compress: false,
                 db: None,
+                sharding,
                 held: None,
                 divisor,
             };
         }
         let strings = WriteOptions { compress: options.compress };
         write_facts(&mut piece.bytes, options, file_version(keyspace, options.form));
+        if keyspace.is_cluster() {
+            let sharded = keyspace.ordinary_databases().to_string();
+            write_aux(&mut piece.bytes, SHARDING_FIELD, sharded.as_bytes());
+        }
         for text in &options.functions {
             library::write(&mut piece.bytes, text, strings);
         }
         let compress = options.compress;
         let mut collector =
-            Collector { parts, piece, form, compress, db: None, held: None, divisor };
+            Collector { parts, piece, form, compress, db: None, sharding, held: None, divisor };
         if !options.has_keys {
             return collector;
         }
@@ -222,7 +239,7 @@ impl<P: Parts> Collector<P> {
                 out.push(opcode::SELECT_DB);
                 length::write(out, db as u64);
             }
-            Form::Commands { .. } => commands::write_select(out, db),
+            Form::Commands { .. } => write_select(out, db, self.sharding),
         }
     }
 
@@ -370,11 +387,7 @@ fn file_version(keyspace: &Keyspace, form: Form) -> u16 {
 
 fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
     super::version::write_header(out, version);
-    let mut aux = |name: &str, value: &[u8]| {
-        out.push(opcode::AUX);
-        string::write(out, name.as_bytes());
-        string::write(out, value);
-    };
+    let mut aux = |name: &str, value: &[u8]| write_aux(out, name, value);
     aux("redis-ver", options.redis_version.as_bytes());
     let mut number = |name, number: u64| aux(name, itoa::Buffer::new().format(number).as_bytes());
     number("redis-bits", usize::BITS.into());
@@ -389,6 +402,12 @@ fn write_facts(out: &mut Vec<u8>, options: &FileOptions, version: u16) {
     let is_base = matches!(options.form, Form::Rdb { is_base: true, .. });
     aux("aof-base", if is_base { b"1" } else { b"0" });
     aux(OWN_VERSION_FIELD, options.own_version.as_bytes());
+}
+
+fn write_aux(out: &mut Vec<u8>, name: &str, value: &[u8]) {
+    out.push(opcode::AUX);
+    string::write(out, name.as_bytes());
+    string::write(out, value);
 }
 
 #[inline(never)]

@@ -285,7 +285,7 @@ impl Replication {
     /// Asks the server to begin the load when the survey has ended.
     fn survey_slice(&mut self, sync: &mut FullSync, env: &mut Env<'_>) -> Result<(), Failed> {
         let Step::Surveys(survey) = &mut sync.step else { unreachable!("the caller has checked") };
-        let has_ended = survey.step(env.config, env.keyspace.databases());
+        let has_ended = survey.step(env.config, env.keyspace);
         if has_ended.map_err(|error| self.unloadable(&error, env))? {
             let source = survey.source().detach();
             rewind(&source)?;

@@ -11,6 +11,7 @@ pub mod output;
 pub mod reference;
 pub mod reply;
 pub mod request;
+mod scanner;
 #[cfg(test)]
 mod tests;
 
@@ -22,3 +23,4 @@ pub use outgoing::Outgoing;
 pub use output::Output;
 pub use reply::{CachedReply, Deferred, Protocol, Reply, encode_push, write_header};
 pub use request::{Batch, Limits, Parser, ProtocolError, Sender};
+pub use scanner::{Encoded, Scanner};

@@ -177,6 +177,17 @@ impl Output {
         }
     }
 
+    /// Keeps only the first `count` waiting bytes.
+    pub fn truncate(&mut self, count: usize) {
+        self.seal(0);
+        while let excess @ 1.. = self.pending().saturating_sub(count) {
+            let last = self.sealed.pop_back().expect("the waiting bytes are sealed");
+            let kept = &last[..last.len().saturating_sub(excess)];
+            self.sealed_bytes -= last.len();
+            self.tail.extend_from_slice(kept);
+        }
+    }
+
     /// Drops all waiting bytes. Keeps the memory of the tail unless it is larger than a chunk.
     #[inline]
     pub fn reset(&mut self) {

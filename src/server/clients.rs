@@ -9,6 +9,7 @@ use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::preauth::PreAuth;
 use crate::clients::{Client, ClientId};
 use crate::core::Core;
+use crate::core::group::asker;
 use crate::io::net::{Address, Established, Token};
 use crate::io::tuning::{SocketBytes, socket_bytes};
 
@@ -181,7 +182,7 @@ impl EventLoop {
     pub(super) fn admit_peer(&mut self, core: &mut Core, new: Established) {
         let others =
             self.handshakes.len() + core.memory.draining_sockets() + core.cluster_connections();
-        let connections = core.clients.len() + others;
+        let connections = core.clients.len() + core.forwarding.links() + others;
         if connections >= core.config.maxclients as usize && !self.make_room(core) {
             core.stats.connections_rejected += 1;
             let in_cluster = core.config.cluster_enabled;
@@ -200,6 +201,9 @@ impl EventLoop {
         if let Some(token) = self.add_connection(core, new) {
             if let Some(client) = core.clients.get_mut(token) {
                 client.flags |= port;
+                if port == ClientFlags::STANDALONE {
+                    core.forwarding.on_accepted(asker(client).local_ip);
+                }
             }
             self.charge_preauth(core, token);
             self.note_kernel_growth(core);
@@ -257,6 +261,7 @@ impl EventLoop {
             close_socket(core, connection, client.as_deref());
         }
         if let Some(client) = client {
+            core.forwarding.forget(&client);
             core.replication.forget_client(client.id, core.now.ms());
             if client.is(ClientFlags::PRIMARY) {
                 self.replicate(core, |it, env| it.on_primary_closed(client.id, env));

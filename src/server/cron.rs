@@ -8,6 +8,7 @@ use super::connection::Connection;
 use crate::base::alloc;
 use crate::base::limits::{FREE_PAGES_KEPT_MS, QUERY_SHRINK_BYTES};
 use crate::clients::Client;
+use crate::clients::client::Blocked;
 use crate::clients::limits::Fit;
 use crate::config::Apply;
 use crate::core::Core;
@@ -205,7 +206,10 @@ impl EventLoop {
         let visited = core.clients.begin_visits(core.hz());
         for &(id, token) in &visited {
             let client = core.clients.get(token);
-            if client.is_some_and(|it| it.is_timed_out(&core.config, core.now.ms())) {
+            if client.is_some_and(|it| {
+                it.is_timed_out(&core.config, core.now.ms())
+                    || has_given_up(it, &self.connections[token], core.now.ms())
+            }) {
                 log::debug!("Closing idle client");
                 self.close(core, token);
                 continue;
@@ -241,6 +245,13 @@ impl EventLoop {
             Fit::Kept => {}
         }
     }
+}
+
+/// Whether a peer has closed its side long ago, while its requests wait for another node.
+fn has_given_up(client: &Client, connection: &Connection, now_ms: u64) -> bool {
+    matches!(client.blocked, Some(Blocked::Forwarded))
+        && connection.socket.is_peer_closed()
+        && client.is_idle(now_ms)
 }
 
 fn note_buffers(core: &mut Core, token: usize) {

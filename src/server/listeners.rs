@@ -75,6 +75,10 @@ pub fn bind_special(core: &mut Core) -> io::Result<Vec<Listener>> {
     let mut listeners = bind_pair(config, "sentinel", wanted, any, &mut ports.sentinel)?;
     let wanted = [config.standalone_port, config.standalone_tls_port];
     let any = config.startup.any_standalone_port;
+    if (wanted != [0; 2] || any) && !config.has_bus() {
+        let words = "standalone-port needs cluster-enabled yes, or failover-group";
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, words));
+    }
     listeners.append(&mut bind_pair(config, "standalone", wanted, any, &mut ports.standalone)?);
     Ok(listeners)
 }

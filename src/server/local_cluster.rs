@@ -27,6 +27,7 @@ const SETTLE_PATIENCE: Duration = Duration::from_secs(120);
 /// ```
 /// let cluster = redis_rust::Cluster::start(3)?;
 /// println!("connect a cluster client to one of {:?}", cluster.urls());
+/// println!("or any other client to one of {:?}", cluster.standalone_urls());
 /// # Ok::<(), std::io::Error>(())
 /// ```
 pub struct Cluster {
@@ -50,7 +51,7 @@ impl Cluster {
     /// settings for every node. All replicas are in sync when this function returns. Snapshots are
     /// always off.
     pub fn with(primaries: usize, replicas: usize, config: &Config) -> io::Result<Cluster> {
-        Cluster::of(primaries, replicas, |_| config.clone().port(0))
+        Cluster::of(primaries, replicas, |_| config.clone().port(0).standalone_port(0))
     }
 
     /// `config_of` returns the settings of a node. Its argument is an index of [`Cluster::nodes`].
@@ -68,7 +69,7 @@ impl Cluster {
             |index| Config { cluster_replicas_per_shard: replicas as u32, ..config_of(index) };
         let mut cluster = Cluster {
             nodes: Vec::new(),
-            config: config_of(count).port(0),
+            config: config_of(count).port(0).standalone_port(0),
             secret: rng::secret_digits(64),
             directories: Vec::new(),
         };
@@ -184,34 +185,46 @@ impl Cluster {
         let addresses = self.nodes.iter().filter_map(|node| node.addresses().first());
         addresses.map(|address| format!("redis://{address}")).collect()
     }
+
+    /// The addresses of the standalone ports of all nodes. At each of them, the whole cluster looks
+    /// like one server, for clients that know no cluster.
+    pub fn standalone_urls(&self) -> Vec<String> {
+        let addresses = self.nodes.iter().filter_map(Handle::standalone_address);
+        addresses.map(|address| format!("redis://{address}")).collect()
+    }
 }
 
 /// The settings of `--local-cluster` before the user's directives.
 pub fn defaults() -> Config {
-    let config = Config::default().bind(["127.0.0.1"]).port(7000).http_port(8080);
+    let config =
+        Config::default().bind(["127.0.0.1"]).port(7000).http_port(8080).standalone_port(6380);
     // With six nodes, the usual messages would hide the instructions.
     Config { loglevel: LogLevel::Warning, ..config }
 }
 
 /// `--local-cluster`: runs three primaries with one replica each, until SIGINT, SIGTERM or SIGHUP.
-/// The nodes use consecutive ports from `config.port` on, and the first node serves the page. If
-/// one of these ports is taken, all nodes use free ports. Prints the addresses to standard output.
+/// The nodes use consecutive ports from `config.port` on, and the first node serves the page and
+/// the standalone port. If one of these ports is taken, all nodes use free ports.
+/// Prints the addresses to standard output.
 pub fn run(config: &Config) -> io::Result<()> {
     const PRIMARIES: usize = 3;
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     crate::process::Signals::unblock()?;
-    let start = |first_port: u16, http_port: u16| {
+    let start = |first_port: u16, http_port: u16, standalone_port: u16| {
         Cluster::of(PRIMARIES, 1, |index| {
             let port = if first_port == 0 { None } else { first_port.checked_add(index as u16) };
             let mut config = config.clone().port(port.unwrap_or(0)).http_port(http_port);
+            config = config.standalone_port(standalone_port);
             if index > 0 {
+                (config.standalone_port, config.startup.any_standalone_port) = (0, false);
                 (config.http_port, config.startup.any_http_port) = (0, false);
             }
             config
         })
     };
-    let cluster = start(config.port, config.http_port).or_else(|error| match error.kind() {
-        io::ErrorKind::AddrInUse => start(0, 0),
+    let started = start(config.port, config.http_port, config.standalone_port);
+    let cluster = started.or_else(|error| match error.kind() {
+        io::ErrorKind::AddrInUse => start(0, 0, 0),
         _ => Err(error),
     })?;
     let (primaries, replicas) = cluster.nodes().split_at(PRIMARIES);
@@ -236,13 +249,16 @@ fn instructions(primaries: &[Handle], replicas: &[Handle]) -> String {
         .chain(replicas)
         .find_map(Handle::http_address)
         .map(|address| format!("  Watch:    http://{address}\n"));
+    let plain = primaries.iter().chain(replicas).find_map(Handle::standalone_address);
+    let plain = plain.map(|at| format!("  Or as one server, with any client:  redis://{at}\n"));
     format!(
         "A cluster is running: primaries on ports {}, and their replicas on {}.\n\n  \
-         Connect:  redis-cli -c{host} -p {}\n{}\n\
+         Connect:  redis-cli -c{host} -p {}\n{}{}\n\
          Ctrl-C ends the cluster and deletes its data.\n",
         ports(primaries),
         ports(replicas),
         first.port(),
+        plain.unwrap_or_default(),
         page.unwrap_or_default(),
     )
 }

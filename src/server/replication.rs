@@ -96,6 +96,7 @@ impl EventLoop {
             self.unblock_all(core);
         }
         core.apply_role();
+        core.forwarding.on_role_change();
         core.durability.renew_patience();
         self.process.iter().for_each(|it| it.on_role_change(&core.config, is_replica));
         self.replicate(core, |it, env| it.begin_role(was_replica, env));
@@ -139,10 +140,14 @@ impl EventLoop {
                 .into(),
         );
         for id in waiting.map(|client| client.id).collect::<Vec<_>>() {
-            let on_keys =
-                |it: &&Client| it.kept_command().is_some_and(|it| it.awaited == Awaited::Keys);
-            let client = core.clients.by_id(id).filter(on_keys);
-            if let Some(redirect) = client.and_then(|client| core.redirect_to_primary(client)) {
+            let redirect = |client: &Client| match client.kept_command()? {
+                kept if client.sees_one_server() => {
+                    kept.has_changed_nothing().then_some(Error::SlotNotServed)
+                }
+                kept if kept.awaited == Awaited::Keys => core.redirect_to_primary(client),
+                _ => None,
+            };
+            if let Some(redirect) = core.clients.by_id(id).and_then(redirect) {
                 blocked::unblock(core, self.table, id, End::Failed(&redirect));
                 continue;
             }

@@ -15,11 +15,12 @@ use crate::base::limits::{
 use crate::base::redact;
 use crate::base::text::repr;
 use crate::clients::client::{Blocked, ClientFlags};
-use crate::clients::{Client, WriteList};
+use crate::clients::{Client, Clients, WriteList};
 use crate::commands;
 use crate::core::Core;
-use crate::dispatch::Table;
 use crate::dispatch::execute::{self, Outcome, Request};
+use crate::dispatch::{Table, one_server};
+use crate::forward::{self, Forwarding};
 use crate::io::net::{ReadOutcome, WriteOutcome};
 use crate::resp::ProtocolError;
 use crate::resp::request::{Batch, Limits, Sender};
@@ -98,8 +99,10 @@ impl EventLoop {
             if client.is(ClientFlags::EXPORTER) {
                 return self.serve_target(core, token);
             }
-            // If the peer has closed the connection, the blocked command is no longer needed.
-            if client.blocked.is_some() && connection.socket.is_peer_closed() {
+            // If the peer has closed the connection, the blocked command is no longer needed. But
+            // a peer that has only closed its side expects the replies to ordinary requests.
+            let is_waiting = !matches!(client.blocked, None | Some(Blocked::Forwarded));
+            if is_waiting && connection.socket.is_peer_closed() {
                 self.close(core, token);
             }
             return;
@@ -202,7 +205,11 @@ impl EventLoop {
         let progress = match connection.parser.parse(input, &limits, batch, PIPELINE_BATCH) {
             Ok(progress) => progress,
             Err(error) => {
-                refuse_protocol(core, &mut client, input, &error);
+                // The replies of the round come first. Then the error is found again.
+                match core.forwarding.has_round(&client) {
+                    true => connection.parser.reset(),
+                    false => refuse_protocol(core, &mut client, input, &error),
+                }
                 core.clients.put_back(client);
                 return (0, Some(Stop::Yield));
             }
@@ -215,7 +222,10 @@ impl EventLoop {
         core.laps.pause();
         let table = self.table_of(&client);
         for (index, request) in requests.iter().enumerate() {
-            let outcome = execute::process(core, &mut client, table, Some(self), request);
+            let outcome = match client.sees_one_server() {
+                false => execute::process(core, &mut client, table, Some(self), request),
+                true => one_server::process(core, &mut client, table, self, request),
+            };
             client.reply.output.seal_if_full();
             core.limit_clients(Some(&mut client));
             client = match self.after_request(core, client) {
@@ -317,7 +327,7 @@ impl EventLoop {
         for index in 0..batch.len() {
             requests.push(Request::unresolved(batch.args(index, input)));
         }
-        if core.log.is_wanted() {
+        if core.log.is_wanted() || client.is(ClientFlags::STANDALONE) {
             for (index, request) in requests.iter_mut().enumerate() {
                 request.verbatim = batch.verbatim(index, input);
             }
@@ -439,7 +449,7 @@ impl EventLoop {
         // The kernel would keep the output of a client that is being closed to free memory.
         let is_evicted = room.is_some() && client.is(ClientFlags::CLOSE_ASAP);
         if !connection.socket.is_writable() || client.reply.output.pending() == 0 || is_evicted {
-            return self.close_if_done(core, token);
+            return self.after_write(core, token);
         }
         let (outcome, sent) = connection.socket.flush(&mut client.reply.output, bytes_max);
         if sent > 0 {
@@ -456,7 +466,7 @@ impl EventLoop {
             return self.close(core, token);
         }
         match outcome {
-            WriteOutcome::Drained => self.close_if_done(core, token),
+            WriteOutcome::Drained => self.after_write(core, token),
             WriteOutcome::Blocked => {}
             WriteOutcome::Budget => core.clients.list_for_writing(token),
             WriteOutcome::Closed(kind) => {
@@ -469,12 +479,40 @@ impl EventLoop {
         }
     }
 
-    fn close_if_done(&mut self, core: &mut Core, token: usize) {
-        let done = core.clients.get(token).is_some_and(|client| {
-            client.is(ClientFlags::CLOSE_AFTER_REPLY) && client.reply.output.pending() == 0
-        });
-        if done {
+    fn after_write(&mut self, core: &mut Core, token: usize) {
+        let is_drained = |client: &&Client| client.reply.output.pending() == 0;
+        let Some(client) = core.clients.get(token).filter(is_drained) else { return };
+        if client.is(ClientFlags::CLOSE_AFTER_REPLY) {
             self.close(core, token);
+        } else if matches!(client.blocked, Some(Blocked::Draining)) {
+            core.clients.set_blocked_at(token, None);
+            self.enqueue(token);
+        }
+    }
+
+    /// Runs a step of forwarding. Then sends the replies that it has brought, and goes on with the
+    /// clients that it has unblocked.
+    #[inline]
+    pub(super) fn forward(
+        &mut self,
+        core: &mut Core,
+        step: fn(&mut Forwarding, &mut Clients, &forward::Env<'_>),
+    ) {
+        if !core.ports.has_standalone() {
+            return;
+        }
+        core.forward(step);
+        while let Some(token) = core.forwarding.pop_served() {
+            core.after_serving(token);
+            let Some(connection) = self.connections.get(token) else { continue };
+            let may_have_requests = connection.socket.is_readable() || !connection.starved;
+            // The next read would close the connection.
+            if connection.socket.is_peer_closed() {
+                self.flush(core, token);
+            }
+            if may_have_requests {
+                self.enqueue(token);
+            }
         }
     }
 }

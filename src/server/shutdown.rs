@@ -16,6 +16,7 @@ use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
 use crate::cluster::Handover;
 use crate::core::{Core, Lifecycle, ShutdownOptions};
+use crate::dispatch::one_server::say_goodbye;
 use crate::process::Signals;
 use crate::resp::Error;
 
@@ -157,6 +158,7 @@ impl EventLoop {
     /// Writes and syncs the append-only file, sends the last replies, and closes the listeners.
     pub(super) fn finish(&mut self, core: &mut Core) {
         self.finish_aof(core);
+        say_goodbye(core);
         self.flush_pending(core);
         core.finish_voucher();
         self.listeners.take();

@@ -133,5 +133,5 @@ pub(super) fn reply(core: &mut Core, client: Option<ClientId>, outcome: Result<&
     }
     let token = client.token;
     core.clients.put_back(client);
-    core.clients.list_for_writing(token);
+    core.clients.list_after_requests(token);
 }

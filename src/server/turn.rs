@@ -16,6 +16,7 @@ use crate::base::alloc;
 use crate::clients::Client;
 use crate::core::{Core, Lifecycle, Now};
 use crate::dispatch::{self, blocked};
+use crate::forward::Forwarding;
 use crate::io::clock::{self, CycleClock};
 use crate::io::net::{Event, Source};
 use crate::resp::Output;
@@ -46,6 +47,7 @@ impl EventLoop {
         self.unless_busy(core, |it, core| core.poll_voucher(&it.waker));
         self.always(core, Self::release_held);
         self.unless_busy(core, Self::poll_primary_link);
+        self.always(core, |it, core| it.forward(core, Forwarding::receive));
         // During a busy script, the gates refuse all commands that use keys or functions.
         self.always(core, Self::serve_clients);
         self.always(core, Self::accept_waiting);
@@ -82,6 +84,7 @@ impl EventLoop {
         // All changes of the turn are known now, so clients get the invalidation messages. These
         // messages may take a client over its memory limit.
         self.unless_busy(core, |_, core| core.send_messages_of_turn());
+        self.always(core, |it, core| it.forward(core, Forwarding::send));
         self.always(core, Self::close_large_clients);
         self.always(core, Self::feed_aof);
         // The replies of a turn wait for all changes of the turn, and so for the busy script.
@@ -133,6 +136,7 @@ impl EventLoop {
             && !core.snapshots.has_work()
             && !core.replication.has_work()
             && !core.migration.slots.has_work(&core.clients, &core.snapshots)
+            && !core.forwarding.has_work()
             && !self.listeners.has_work()
             && !self.handshakes.has_work()
             && !self.bus.as_ref().is_some_and(|bus| bus.has_work())
@@ -157,6 +161,7 @@ impl EventLoop {
                 Source::PrimaryLink => core.replication.on_handshake_event(),
                 // Each turn polls these connections.
                 Source::Export => {}
+                Source::Forward(link) => core.forwarding.on_event(link, event),
                 Source::BusListener(_) | Source::Link(_) => {
                     self.bus.iter_mut().for_each(|bus| bus.on_event(event))
                 }

@@ -49,6 +49,14 @@ mod tests {
     }
 
     #[test]
+    fn a_pipeline_keeps_its_order() {
+        let pipeline = ["a+1= ?", "a+2= ?"].map(|text| operation((0, text)));
+        let findings = |last| check(&pipeline, &View::from([("a".into(), values(last))]));
+        assert!(findings("12").is_empty() && findings("2").is_empty());
+        assert_eq!(findings("21")[0].anomaly, Reordered);
+    }
+
+    #[test]
     fn each_anomaly_is_found() {
         assert_eq!(anomalies("a+1=1, a+2=2", "1", ""), [LostWrite]);
         assert_eq!(anomalies("a+1= ?, a=1", "", ""), [VanishedWrite]);

@@ -70,6 +70,8 @@ pub const PORT: u16 = 6379;
 pub const BUS_PORT: u16 = PORT + 10_000;
 /// `sentinel-port` of every node in a failover group.
 pub const SENTINEL_PORT: u16 = 26_379;
+/// `standalone-port` of the nodes that have one.
+pub const STANDALONE_PORT: u16 = 6380;
 /// The name of every failover group.
 pub const GROUP: &str = "group";
 /// The host of the operator and of the clients. The nodes have the numbers from 0 on.
@@ -360,6 +362,11 @@ pub fn first_slot(shard: usize, shards: usize) -> u16 {
 /// The address of a node for clients.
 pub fn address(node: HostId) -> SocketAddr {
     SocketAddr::new(simulated::host(node, |host| host.ip()), PORT)
+}
+
+/// The address at which a node's cluster looks like one server.
+pub fn standalone_address(node: HostId) -> SocketAddr {
+    SocketAddr::new(address(node).ip(), STANDALONE_PORT)
 }
 
 fn bind(directives: &str) -> io::Result<Server> {

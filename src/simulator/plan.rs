@@ -8,7 +8,7 @@ use super::faults::Fault;
 use super::history::Anomaly;
 use super::platform::{Neighbor, Surroundings};
 use super::workload::{SPREAD_TAGS, TAGS};
-use super::{GROUP, Nodes, PORT, SENTINEL_PORT, ms};
+use super::{GROUP, Nodes, PORT, SENTINEL_PORT, STANDALONE_PORT, ms};
 use crate::base::rng::Rng;
 use crate::io::simulated::net::{self, Conditions};
 use crate::io::simulated::{self, HostId};
@@ -235,6 +235,7 @@ impl Plan {
             | Anomaly::LostLibrary => self.topology.has_quorum(),
             Anomaly::BrokenIsolation
             | Anomaly::Phantom
+            | Anomaly::Reordered
             | Anomaly::CopiesDiffer
             | Anomaly::NotHealed
             | Anomaly::NoService
@@ -281,7 +282,7 @@ impl Plan {
 
     fn cluster_directives(&self) -> String {
         format!(
-            "cluster-node-timeout {}\nmin-replicas-to-ack {}\n\
+            "cluster-node-timeout {}\nmin-replicas-to-ack {}\nstandalone-port {STANDALONE_PORT}\n\
              cluster-replica-validity-factor 0\ncluster-require-full-coverage no",
             self.timeout.as_millis(),
             self.acks

@@ -40,6 +40,8 @@ struct Run {
     nodes: Nodes,
     watch: Rc<Watch>,
     history: History,
+    /// The operations in database 1, which is unsharded in a cluster.
+    second_history: History,
     /// Only a group has them.
     applications: Option<Rc<Applications>>,
     rng: Rng,
@@ -55,6 +57,7 @@ fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
         nodes,
         watch: Rc::clone(&watch),
         history: history.clone(),
+        second_history: History::default(),
         applications: None,
         rng,
     };
@@ -85,6 +88,11 @@ impl Run {
             .with_tags(self.plan.tags())
     }
 
+    fn client_of_second_db(&mut self, number: u64) -> Client {
+        let (seeds, history) = ((0..self.nodes.count()).collect(), self.second_history.clone());
+        Client::new(number, self.new_rng(), seeds, history).plain().in_db(1)
+    }
+
     /// Returns the findings that the watch does not have yet.
     async fn exercise(&mut self) -> Vec<Finding> {
         let (nodes, plan) = (self.nodes.clone(), Rc::clone(&self.plan));
@@ -109,6 +117,8 @@ impl Run {
         let healed = self.heal(&faults, &mut reader).await;
         let mut findings = Vec::from_iter(healed.err());
         findings.extend(healing::judge(&mut reader, &self.history).await);
+        let mut reader = self.client_of_second_db(0);
+        findings.extend(healing::judge(&mut reader, &self.second_history).await);
         if findings.iter().all(|finding| finding.anomaly != Anomaly::NotHealed) {
             findings.extend(healing::check_libraries(&nodes, &faults.libraries()).await.err());
             faults.stop_restarts();
@@ -119,7 +129,14 @@ impl Run {
 
     fn start_clients(&mut self, end: Duration) {
         let pause = self.plan.client_pause;
-        (1..=CLIENTS).for_each(|number| spawn(self.client(number).run(end, pause)));
+        let has_cluster = self.plan.topology.is_cluster();
+        for number in 1..=CLIENTS {
+            let (client, is_plain) = (self.client(number), has_cluster && self.rng.below(2) == 0);
+            spawn(if is_plain { client.plain() } else { client }.run(end, pause));
+        }
+        if has_cluster {
+            spawn(self.client_of_second_db(1).run(end, 2 * pause));
+        }
         if self.plan.topology.is_group() {
             let mut sentinels = Vec::from_iter(0..self.nodes.count());
             sentinels.rotate_left(self.rng.below(self.nodes.count() as u64) as usize);

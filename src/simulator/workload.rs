@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::history::{Access, Anomaly, Finding, Key, Operation, Outcome, Seen, Value};
 use super::plan::pick;
-use super::{Connection, GROUP, Reply, address, ask_sentinel, ms, sleep};
+use super::{Connection, GROUP, Reply, address, ask_sentinel, ms, sleep, standalone_address};
 use crate::base::rng::Rng;
 use crate::durability::is_uncommitted;
 use crate::io::simulated::{self, HostId};
@@ -46,6 +46,10 @@ const SCRIPT: &str = "\
         end \
     end \
     return replies";
+
+/// Writes, and then replies like a node that has done nothing.
+const FALSE_REFUSAL: &str =
+    "redis.call('RPUSH', KEYS[1], ARGV[1]) return redis.error_reply('MOVED 0 script')";
 
 /// Writes to other keys. `@` stands for the tag, and each `#` for a random digit.
 const OTHER_WRITES: &[&str] = &[
@@ -107,6 +111,8 @@ pub struct Client {
     seeds: Vec<HostId>,
     /// Whether the nodes are a failover group, whose primary the client finds with Sentinel.
     is_in_group: bool,
+    /// Whether the client uses the standalone port of any node, and knows nothing of a cluster.
+    is_plain: bool,
     timeout: Duration,
     /// How many of 20 scripts are busy.
     busy_scripts: u64,
@@ -129,6 +135,7 @@ impl Client {
             tags: &TAGS,
             seeds,
             is_in_group: false,
+            is_plain: false,
             timeout,
             busy_scripts,
             next_value: number * 100_000,
@@ -146,6 +153,10 @@ impl Client {
         Client { is_in_group, ..self }
     }
 
+    pub fn plain(self) -> Client {
+        Client { is_plain: true, is_in_group: false, ..self }
+    }
+
     pub fn with_tags(self, tags: &'static [&'static str]) -> Client {
         Client { tags, ..self }
     }
@@ -160,6 +171,7 @@ impl Client {
             let tag = pick(&mut self.rng, self.tags);
             match self.rng.below(3) {
                 0 => self.write_other_keys(tag).await,
+                1 if self.is_plain => self.send_pipeline(tag).await,
                 _ => {
                     let (form, accesses) = self.choose(tag);
                     self.perform(tag, form, accesses).await;
@@ -287,6 +299,41 @@ impl Client {
         }
     }
 
+    /// Sends some accesses at once, most of them to one list. Each is an operation of its own.
+    pub async fn send_pipeline(&mut self, tag: &'static str) {
+        let (mut accesses, mut requests) = (Vec::new(), Vec::new());
+        for _ in 0..2 + self.rng.below(6) {
+            let tag = if self.rng.below(4) == 0 { pick(&mut self.rng, self.tags) } else { tag };
+            let access = self.choose(tag).1.remove(0);
+            requests.push(match &access {
+                Access::Append(key, value) if self.rng.below(8) == 0 => {
+                    format!("EVAL \"{FALSE_REFUSAL}\" 1 {key} {value}")
+                }
+                _ => command(&access),
+            });
+            accesses.push(access);
+        }
+        let (node, started) = (self.route(tag), simulated::now());
+        let replies = self.send(node, &requests).await.unwrap_or_default();
+        if replies.is_empty() {
+            self.doubt_route(tag);
+        }
+        for (index, access) in accesses.into_iter().enumerate() {
+            let outcome = match replies.get(index) {
+                Some(Reply::Error(error)) if error.starts_with("MOVED 0 script") => {
+                    Outcome::Unknown
+                }
+                Some(error @ Reply::Error(_)) => outcome(error),
+                Some(reply) => outcome(&Reply::Array(vec![reply.clone()])),
+                None => Outcome::Unknown,
+            };
+            let (node, ended) = (node.ip().to_string(), simulated::now());
+            let operation = Operation { node, started, ended, accesses: vec![access], outcome };
+            simulated::trace(&operation);
+            self.history.borrow_mut().push(operation);
+        }
+    }
+
     async fn write_other_keys(&mut self, tag: &'static str) {
         let rng = &mut self.rng;
         // Neighbours in the table use the same keys, and some faults need two commands in a row.
@@ -321,7 +368,10 @@ impl Client {
 
     fn route(&mut self, tag: &'static str) -> SocketAddr {
         let seed = self.seeds[self.rng.below(self.seeds.len() as u64) as usize];
-        *self.routes.entry(tag).or_insert_with(|| address(seed))
+        *self
+            .routes
+            .entry(tag)
+            .or_insert_with(|| if self.is_plain { standalone_address(seed) } else { address(seed) })
     }
 
     /// Performs an operation and records it. Returns its replies if it was acknowledged.
@@ -343,6 +393,7 @@ impl Client {
             else {
                 break (started, reply);
             };
+            assert!(!self.is_plain, "the standalone port replies {error}");
             let Ok(target) = target.parse() else { break (started, reply) };
             (node, is_asking, redirections) = (target, words[0] == "ASK", redirections + 1);
             if !is_asking {

@@ -14,9 +14,11 @@ use crate::config::SanitizeDumpPayload;
 use crate::io::budget::Slice;
 use crate::io::clock;
 use crate::keyspace::{ExpireMode, Free};
+use crate::keyspace::{Keyspace, Sharding};
 use crate::log::{Position, ReplicationId};
 use crate::rdb::reader::{Checksum, Damage, Entry, Item, Reader};
 use crate::rdb::reason::{packed_encodings, reason};
+use crate::rdb::writer::sharding_in;
 use crate::rdb::{ReadLimits, Unsupported, module_name};
 
 /// The number of keys that are loaded between two readings of the clock.
@@ -62,6 +64,8 @@ pub enum LoadError {
     Database {
         databases: usize,
     },
+    /// This database is unsharded in the snapshot, and sharded on this node.
+    Unsharded(usize),
     /// A function library cannot be loaded, for this reason.
     Function(String),
     /// The snapshot has data that must not be skipped (`skip-unsupported-keys`).
@@ -80,6 +84,11 @@ impl fmt::Display for LoadError {
                 f,
                 "Data file was created with a Redis server configured to handle more than \
                  {databases} databases. Check databases and cluster-databases"
+            ),
+            LoadError::Unsharded(db) => write!(
+                f,
+                "Database {db} is unsharded in the data file, so cluster-databases must not be \
+                 above {db}"
             ),
             LoadError::Function(words) => write!(f, "Failed creating the library: {words}"),
             LoadError::Unsupported(found) => f.write_str(&found.refusal()),
@@ -163,7 +172,17 @@ pub struct Loader<R> {
     origin_id: Option<ReplicationId>,
     origin_offset: Option<u64>,
     origin_db: usize,
+    sharding: Sharding,
     shard_entries: Vec<Box<[u8]>>,
+}
+
+/// Refuses a database that this node lacks, or whose keys would get other slots than in the file.
+pub(super) fn check_db(db: u64, file: Sharding, keyspace: &Keyspace) -> Result<usize, LoadError> {
+    match usize::try_from(db).unwrap_or(usize::MAX) {
+        db if keyspace.can_hold(db, file) => Ok(db),
+        db if db < keyspace.ordinary_databases() => Err(LoadError::Unsharded(db)),
+        _ => Err(LoadError::Database { databases: keyspace.ordinary_databases() }),
+    }
 }
 
 impl<R: Read> Loader<R> {
@@ -180,6 +199,7 @@ impl<R: Read> Loader<R> {
             origin_id: None,
             origin_offset: None,
             origin_db: 0,
+            sharding: Sharding::default(),
             shard_entries: Vec::new(),
         })
     }
@@ -262,12 +282,9 @@ impl<R: Read> Loader<R> {
                 }
                 delay(env.config.key_load_delay, self.keys);
             }
-            Ok(Item::Database(db)) => {
-                let databases = env.keyspace.databases();
-                let db = usize::try_from(db).ok().filter(|&db| db < databases);
-                self.db = db.ok_or(LoadError::Database { databases })?;
-            }
+            Ok(Item::Database(db)) => self.db = check_db(db, self.sharding, env.keyspace)?,
             Ok(Item::Aux { name, value }) => {
+                self.sharding = sharding_in(name, value).unwrap_or(self.sharding);
                 let number = || parse_i64(value).and_then(|number| u64::try_from(number).ok());
                 match name {
                     b"repl-id" => self.origin_id = ReplicationId::parse(value),

@@ -3,13 +3,15 @@
 
 use std::io::Read;
 
+use super::loader::check_db;
 use super::{LoadError, LoadOptions};
 use crate::base::limits::LOAD_SLICE_US;
 use crate::config::Config;
 use crate::config::version::VERSION;
 use crate::io::budget::Slice;
+use crate::keyspace::{Keyspace, Sharding};
 use crate::rdb::reader::{Item, Reader};
-use crate::rdb::writer::OWN_VERSION_FIELD;
+use crate::rdb::writer::{OWN_VERSION_FIELD, sharding_in};
 use crate::rdb::{Unsupported, module_name};
 
 /// The number of items that are read between two readings of the clock.
@@ -18,13 +20,18 @@ const ITEMS_PER_CHECK: usize = 16;
 pub struct Survey<R> {
     reader: Reader<R>,
     db: u64,
+    sharding: Sharding,
 }
 
 impl<R: Read> Survey<R> {
     /// Reads the header of a snapshot that has arrived completely.
     pub fn open(source: R, options: LoadOptions) -> Result<Self, LoadError> {
         let reader = Reader::new(source, options.verifies_checksum, options.limits);
-        Ok(Survey { reader: reader.map_err(LoadError::Damage)?, db: 0 })
+        Ok(Survey {
+            reader: reader.map_err(LoadError::Damage)?,
+            db: 0,
+            sharding: Sharding::default(),
+        })
     }
 
     pub fn source(&mut self) -> &mut R {
@@ -32,11 +39,11 @@ impl<R: Read> Survey<R> {
     }
 
     /// Reads for the time of one slice. Returns whether the survey has ended.
-    pub fn step(&mut self, config: &Config, databases: usize) -> Result<bool, LoadError> {
+    pub fn step(&mut self, config: &Config, keyspace: &Keyspace) -> Result<bool, LoadError> {
         let slice = Slice::begin(LOAD_SLICE_US);
         loop {
             for _ in 0..ITEMS_PER_CHECK {
-                match self.read_item(databases) {
+                match self.read_item(keyspace) {
                     Ok(false) => {}
                     Err(LoadError::Unsupported(_)) if config.skip_unsupported_keys => {}
                     ended => return ended,
@@ -48,18 +55,16 @@ impl<R: Read> Survey<R> {
         }
     }
 
-    fn read_item(&mut self, databases: usize) -> Result<bool, LoadError> {
+    fn read_item(&mut self, keyspace: &Keyspace) -> Result<bool, LoadError> {
         let found = match self.reader.next_item() {
             Ok(Item::End(_)) => return Ok(true),
             // The same version of this program writes only what it can read.
             Ok(Item::Aux { name, value }) => {
+                self.sharding = sharding_in(name, value).unwrap_or(self.sharding);
                 return Ok(name == OWN_VERSION_FIELD.as_bytes() && value == VERSION.as_bytes());
             }
-            Ok(Item::Database(db)) if db >= databases as u64 => {
-                return Err(LoadError::Database { databases });
-            }
             Ok(Item::Database(db)) => {
-                self.db = db;
+                self.db = check_db(db, self.sharding, keyspace)? as u64;
                 return Ok(false);
             }
             Ok(Item::UnsupportedKey { key, type_name, .. }) => {

@@ -68,7 +68,9 @@ fn start_node(settings: &[(&str, &str)]) -> Node {
         ("save", ""),
     ];
     let config = config_in(directory.path(), &[&usual, settings].concat());
-    let handle = Server::bind(config.port(0).http_port(0).sentinel_port(0)).unwrap().spawn();
+    let handle = Server::bind(config.port(0).http_port(0).sentinel_port(0).standalone_port(0))
+        .unwrap()
+        .spawn();
     Node { handle, _directory: directory }
 }
 
@@ -333,4 +335,28 @@ fn a_reset_removes_the_keys_of_a_replica() {
     client
         .expect(&[("CONFIG SET cluster-seeds 127.0.0.1:1@1", "OK"), ("CLUSTER RESET HARD", "OK")]);
     assert!(!client.run("INFO keyspace").text().contains("db"));
+}
+
+#[test]
+fn the_standalone_port_of_each_node_is_the_primary() {
+    let nodes = start_group(&[("notify-keyspace-events", "E$")]);
+    let connect = |node: &Node| Client::connect(node.handle.standalone_address().expect("a port"));
+    let (mut clients, mut subscriber) = (nodes.each_ref().map(connect), connect(&nodes[2]));
+    subscriber.run("PSUBSCRIBE *");
+    for (round, primary) in [0, 1].into_iter().enumerate() {
+        if primary > 0 {
+            nodes[primary].connect().expect(&[("CLUSTER FAILOVER", "OK")]);
+        }
+        wait_until("the primary", || nodes[primary].passes_primary_check());
+        for (index, client) in clients.iter_mut().enumerate() {
+            let key = format!("{round}:{index}");
+            assert_eq!(client.call(&["SET", &key, "1"]), Reply::ok());
+            assert_eq!(subscriber.read().texts()[3], key);
+            assert_eq!(client.run("DBSIZE").int() as usize, 3 * round + index + 1);
+            client.expect(&[("WAIT 2 0", "(integer) 2")]);
+            assert_eq!(field(client, "role"), "master");
+        }
+    }
+    clients[2].expect(&[("PUBLISH news hello", "(integer) 1")]);
+    assert_eq!(subscriber.read().texts()[3], "hello");
 }

@@ -10,6 +10,7 @@ mod databases;
 mod group;
 mod handover;
 mod migration;
+mod one_server;
 mod pubsub;
 mod redirect;
 mod replicas;

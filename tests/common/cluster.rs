@@ -42,9 +42,14 @@ impl Member {
         Ok(())
     }
 
+    /// The address at which the node's cluster looks like one server.
+    pub fn standalone_address(&self) -> std::net::SocketAddr {
+        self.handle().standalone_address().expect("a standalone port")
+    }
+
     /// The configuration of the node.
     pub fn config(&self) -> Config {
-        let config = Config::default().port(0).bind(["127.0.0.1"]);
+        let config = Config::default().port(0).standalone_port(0).bind(["127.0.0.1"]);
         let mut config = config.cluster(self.directory.path()).expect("a directory");
         let usual = ("cluster-node-timeout".to_string(), NODE_TIMEOUT_MS.to_string());
         for (name, value) in [&usual].into_iter().chain(&self.settings) {

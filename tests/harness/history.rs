@@ -29,6 +29,8 @@ pub enum Anomaly {
     BrokenIsolation,
     /// A value is there twice, or although its write was refused or never sent.
     Phantom,
+    /// Two writes of one pipeline to one key have changed places.
+    Reordered,
     /// A replica or the files of a node differ from the primary, after the faults have ended.
     CopiesDiffer,
     /// A shard takes no writes or has no replicas in sync, long after the faults have ended.
@@ -168,6 +170,7 @@ pub fn check(history: &[Operation], last: &View) -> Vec<Finding> {
         findings.check_durability(operation, last);
     }
     findings.check_real_time(history);
+    findings.check_pipelines(history, last);
     findings.0.into_iter().map(|(anomaly, evidence)| Finding { anomaly, evidence }).collect()
 }
 
@@ -231,6 +234,21 @@ impl Findings {
                 _ => continue,
             };
             self.add(anomaly, format_args!("{operation}"));
+        }
+    }
+
+    /// The operations of a pipeline follow each other in the history, with the same node and times.
+    fn check_pipelines(&mut self, history: &[Operation], last: &View) {
+        let sent = |it: &Operation| (it.node.clone(), it.started, it.ended);
+        for pipeline in history.chunk_by(|a, b| sent(a) == sent(b)) {
+            let mut places = BTreeMap::new();
+            for (key, value) in pipeline.iter().flat_map(Operation::appends) {
+                if let Some(place) = last[key].iter().position(|&it| it == value)
+                    && places.insert(key, place).is_some_and(|before| before > place)
+                {
+                    self.add(Anomaly::Reordered, format_args!("{value} after {}", pipeline[0]));
+                }
+            }
         }
     }
 

@@ -7,12 +7,13 @@ use bytes::Bytes;
 use super::{Kind, Name, Pubsub, Topic};
 use crate::base::glob;
 use crate::base::limits::{SHARED_OVERFLOW_BYTES_MIN, SHARED_PUSH_BYTES_MIN};
+use crate::base::numbers::parse_i64;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, Clients, Env, Slots, WriteList};
 use crate::keyspace::Slot;
 use crate::keyspace::events::Event;
 use crate::keyspace::modified::ModifiedKeys;
-use crate::resp::{Protocol, Reply, encode_push};
+use crate::resp::{Encoded, Protocol, Reply, encode_push};
 
 /// A push message. It is encoded when the first receiver of each protocol version needs it.
 #[derive(Debug)]
@@ -48,6 +49,15 @@ struct Publication<'a> {
     message: &'a [u8],
 }
 
+/// Keyspace events of this node.
+#[derive(Clone, Copy)]
+pub struct Events<'a> {
+    pub list: &'a [Event],
+    /// The events wait until the changes of this turn are committed.
+    pub turn: u64,
+    pub source: EventSource,
+}
+
 /// The origin of a keyspace event.
 #[derive(Clone, Copy)]
 struct EventOrigin {
@@ -55,6 +65,16 @@ struct EventOrigin {
     db: usize,
     /// The event waits until the changes of this turn are committed.
     turn: u64,
+    source: EventSource,
+}
+
+/// The node on which an event has happened. A client of the standalone port gets the events of all
+/// primaries. Any other client gets those of its node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum EventSource {
+    ThisPrimary,
+    ThisReplica,
+    OtherPrimary,
 }
 
 /// The possible receivers of messages. This borrows only some fields of [`Clients`], so that the
@@ -71,20 +91,30 @@ struct Outbox<'a> {
 }
 
 impl Outbox<'_> {
-    /// With `db`, receivers without the right to use this database are skipped.
-    fn send_to_all(&mut self, receivers: &[u32], parts: &[&[u8]], db: Option<usize>) -> usize {
+    fn send_to_all(
+        &mut self,
+        receivers: &[u32],
+        parts: &[&[u8]],
+        event: Option<EventOrigin>,
+    ) -> usize {
         let mut push = Push::new(parts);
         for token in receivers.iter().map(|&token| token as usize) {
-            if db.is_none_or(|db| self.may_use_db(token, db)) {
+            if event.is_none_or(|event| self.gets_event(token, event)) {
                 self.send(token, &mut push);
             }
         }
         receivers.len()
     }
 
-    fn may_use_db(&self, token: usize, db: usize) -> bool {
+    fn gets_event(&self, token: usize, event: EventOrigin) -> bool {
         let listed = self.slots.get(token).and_then(Option::as_deref);
-        listed.or(self.running.as_deref()).is_some_and(|it| it.may_use_db(self.env.acl, db))
+        listed.or(self.running.as_deref()).is_some_and(|client| {
+            let hidden = match client.sees_one_server() {
+                true => EventSource::ThisReplica,
+                false => EventSource::OtherPrimary,
+            };
+            event.source != hidden && client.may_use_db(self.env.acl, event.db)
+        })
     }
 
     #[inline]
@@ -262,15 +292,14 @@ impl Clients {
     ) -> usize {
         let (mut outbox, pubsub) = self.outbox(env, running);
         outbox.after_turn = outbox.after_turn.max(event.map_or(0, |event| event.turn));
-        let db = event.map(|event| event.db);
         let (kind, word): (_, &[u8]) =
             if sharded { (Kind::Shard, b"smessage") } else { (Kind::Channel, b"message") };
         let receivers = pubsub.kinds[kind as usize].receivers(channel);
-        let mut count = outbox.send_to_all(receivers, &[word, channel, message], db);
+        let mut count = outbox.send_to_all(receivers, &[word, channel, message], event);
         let matching = || pubsub.matching(channel).take(if sharded { 0 } else { usize::MAX });
         for topic in matching() {
             let parts = [&b"pmessage"[..], &topic.name, channel, message];
-            count += outbox.send_to_all(&topic.receivers, &parts, db);
+            count += outbox.send_to_all(&topic.receivers, &parts, event);
         }
         let mut grown: Vec<u32> = Vec::new();
         if env.config.maxmemory_clients != 0 {
@@ -282,23 +311,21 @@ impl Clients {
         count
     }
 
-    /// Sends the invalidation messages for `modified`, and keyspace events. The events wait until
-    /// the changes of `turn` are committed. The running client gets the events first (Redis:
-    /// trackingHandlePendingKeyInvalidations).
+    /// Sends the invalidation messages for `modified`, and keyspace events. The running client gets
+    /// the events first (Redis: trackingHandlePendingKeyInvalidations).
     pub fn announce_changes(
         &mut self,
         env: &Env<'_>,
         mut running: Option<&mut Client>,
         modified: &ModifiedKeys,
-        events: &[Event],
-        turn: u64,
+        events: Events<'_>,
     ) {
         let deferred =
             |running: &Option<&mut Client>| running.as_ref().map_or(0, |c| c.pushes.len());
         let before = deferred(&running);
         self.invalidate_modified(env, &mut running, modified);
         let invalidations = deferred(&running) - before;
-        self.publish_events(env, running.as_deref_mut(), events, turn);
+        self.publish_events(env, running.as_deref_mut(), events);
         if let Some(client) = running {
             client.pushes[before..].rotate_left(invalidations);
         }
@@ -309,15 +336,39 @@ impl Clients {
         &mut self,
         env: &Env<'_>,
         mut running: Option<&mut Client>,
-        events: &[Event],
-        turn: u64,
+        Events { list, turn, source }: Events<'_>,
     ) {
-        for event in events {
-            let origin = Some(EventOrigin { db: event.db, turn });
+        for event in list {
+            let origin = EventOrigin { db: event.db, turn, source };
             event.messages(env.config.notify_keyspace_events, |channel, message| {
                 let publication = Publication { sharded: false, channel, message };
-                self.publish_from(origin, env, running.as_deref_mut(), publication);
+                self.publish_from(Some(origin), env, running.as_deref_mut(), publication);
+                if source == EventSource::ThisPrimary && self.has_feeds() {
+                    self.feed(env, origin, channel, message);
+                }
             });
+        }
+    }
+
+    /// Sends an event to the entries that have subscribers for events.
+    fn feed(&mut self, env: &Env<'_>, origin: EventOrigin, channel: &[u8], message: &[u8]) {
+        let (feeds, mut db) = (std::mem::take(&mut self.feeds), itoa::Buffer::new());
+        let (mut outbox, _) = self.outbox(env, None);
+        outbox.after_turn = origin.turn;
+        outbox.send_to_all(&feeds, &[db.format(origin.db).as_bytes(), channel, message], None);
+        let overfull = outbox.overfull;
+        self.feeds = feeds;
+        overfull.into_iter().for_each(|token| self.check_output_limits(env, token));
+    }
+
+    /// Publishes an event that has come over a feed.
+    pub fn publish_fed(&mut self, env: &Env<'_>, push: Encoded<'_>) {
+        let mut parts = push.elements().filter_map(Encoded::string);
+        if let [Some(db), Some(channel), Some(message)] = std::array::from_fn(|_| parts.next())
+            && let Some(Ok(db)) = parse_i64(db).map(usize::try_from)
+        {
+            let origin = Some(EventOrigin { db, turn: 0, source: EventSource::OtherPrimary });
+            self.publish_from(origin, env, None, Publication { sharded: false, channel, message });
         }
     }
 
@@ -355,6 +406,12 @@ impl Clients {
 }
 
 impl Pubsub {
+    /// The number of messages that PUBLISH to a channel sends on this node.
+    pub fn count_receivers(&self, channel: &[u8]) -> usize {
+        let by_pattern: usize = self.matching(channel).map(|topic| topic.receivers.len()).sum();
+        self.receivers(Kind::Channel, channel) + by_pattern
+    }
+
     /// Iterates over the patterns that match a channel.
     fn matching<'a>(&'a self, channel: &'a [u8]) -> impl Iterator<Item = &'a Topic> {
         let patterns = &self.kinds[Kind::Pattern as usize];

@@ -16,6 +16,7 @@ use crate::data::hashtable::{Entry, Map};
 use crate::keyspace::Slot;
 
 pub(super) use deliver::Push;
+pub use deliver::{EventSource, Events};
 
 /// The kinds of subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

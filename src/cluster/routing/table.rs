@@ -52,6 +52,7 @@ pub struct SlotTable {
     importing: BTreeMap<Slot, NodeIndex>,
     /// The served slots that are not open. Most requests need only this check.
     stable: SlotSet,
+    version: u64,
 }
 
 impl Default for SlotTable {
@@ -64,6 +65,7 @@ impl Default for SlotTable {
             migrating: BTreeMap::new(),
             importing: BTreeMap::new(),
             stable: SlotSet::default(),
+            version: 0,
         }
     }
 }
@@ -73,6 +75,7 @@ impl SlotTable {
     pub(super) fn update(&mut self, rows: &Ranges<Row>) -> Ranges<(Row, Row)> {
         let changes = rows.zip_map(&self.rows, |&new, &old| (new != old).then_some((old, new)));
         for (span, &(old, new)) in changes.iter() {
+            self.version += 1;
             (span.first()..=span.last()).for_each(|slot| self.update_indexes(Slot(slot), old, new));
         }
         self.owned.retain(|_, owned| owned.count + owned.votes > 0);
@@ -130,6 +133,22 @@ impl SlotTable {
     #[inline]
     pub fn is_stable(&self, slot: Slot) -> bool {
         self.stable.contains(slot)
+    }
+
+    pub fn stable(&self) -> &SlotSet {
+        &self.stable
+    }
+
+    /// The last slot of the run of stable slots that begins at `first`.
+    pub fn last_stable(&self, first: Slot) -> Slot {
+        let later = self.rows.iter().skip_while(|(span, _)| span.last() < first.0);
+        let stable = later.take_while(|(span, _)| self.is_stable(Slot(span.first())));
+        stable.last().map_or(first, |(span, _)| Slot(span.last()))
+    }
+
+    /// A number that grows with each change.
+    pub fn version(&self) -> u64 {
+        self.version
     }
 
     /// Whether this node owns `slot`, and may answer requests for it.

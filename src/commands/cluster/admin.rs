@@ -105,6 +105,9 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
             ));
         }
     };
+    if matches!(wanted, SlotChange::Migrating(_)) {
+        check_movable_by_keys(ctx, slot)?;
+    }
     let until_ms = if let Deadline::At(at_ms) = deadline { at_ms } else { u64::MAX };
     let (may_block, mut must_wait) = (ctx.may_block(), false);
     apply(ctx, |cluster, env| {
@@ -130,6 +133,19 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.durability.note_any_access(ctx.client);
     ctx.client.reply.ok();
     Ok(())
+}
+
+/// A transaction in an unsharded database may use any keys, so they must never lie on two nodes.
+fn check_movable_by_keys(ctx: &Context<'_>, slot: Slot) -> Result<(), Error> {
+    let keyspace = &ctx.core.keyspace;
+    let mut unsharded = keyspace.ordinary_databases()..keyspace.databases();
+    match unsharded.find(|&db| keyspace.count_in_slot(db, slot) > 0) {
+        Some(db) => Err(Error::err(format_args!(
+            "Slot {} has the unsharded database {db}. Move it with CLUSTER MIGRATESLOTS",
+            slot.0
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// CLUSTER MEET ip port [bus-port]

@@ -3,6 +3,9 @@
 //! A cursor is `fingerprint-{tag}-position`, as in Valkey. The hash tag leads a client to the node
 //! that has the slot. The position is a cursor in the table of this slot. It is valid only in a
 //! process with that fingerprint, so any other process begins the slot again.
+//!
+//! SCAN on the standalone port is the same with a number as its cursor. From the low bits up, it has
+//! 14 bits of slot, 11 of fingerprint and the position. Up to 28 of those fit a JavaScript number.
 
 use std::sync::LazyLock;
 
@@ -12,6 +15,7 @@ use crate::base::limits::SLOTS;
 use crate::base::text::error_text;
 use crate::cluster::Cluster;
 use crate::commands::scan::{Found, Options};
+use crate::config::Config;
 use crate::dispatch::Context;
 use crate::keyspace::Slot;
 use crate::resp::Error;
@@ -24,7 +28,7 @@ type Position = (Slot, u64);
 
 /// CLUSTERSCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [SLOT slot]
 pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let fingerprint = fingerprint(cluster(ctx)?, ctx.core.config.hash_seed.is_some());
+    let fingerprint = format!("{:08x}", fingerprint(cluster(ctx)?, &ctx.core.config));
     let (options, slot) = parse_options(ctx)?;
     let position = parse_cursor(ctx.args.at(1), &fingerprint)?;
     if slot.zip(position).is_some_and(|(slot, (at, _))| slot != at) {
@@ -49,6 +53,36 @@ pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.core.durability.note_any_access(ctx.client);
     found.reply(ctx, next.as_deref().unwrap_or("0"));
     Ok(())
+}
+
+/// SCAN for a client of the standalone port. The gate has checked that this node serves the slot of
+/// the cursor. A cursor without a fingerprint tells the entry that the slots of this node have ended.
+pub(in crate::commands) fn scan_one_server(ctx: &mut Context<'_>, cursor: u64, options: &Options) {
+    const SLOT_RANGE: u64 = SLOTS as u64;
+    const FINGERPRINTS: u64 = 1 << 11;
+    let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);
+    let cluster = ctx.core.cluster.as_deref().expect("the standalone port needs a cluster");
+    let own = 1 + u64::from(fingerprint(cluster, &ctx.core.config)) % (FINGERPRINTS - 1);
+    let rest = cursor / SLOT_RANGE;
+    let position = if rest % FINGERPRINTS == own { rest / FINGERPRINTS } else { 0 };
+    let slot = keyspace.slot_of_db(db).unwrap_or(Slot((cursor % SLOT_RANGE) as u16));
+    let only = keyspace.slot_of_db(db).or_else(|| Slot::of_pattern(options.pattern));
+    let mut found = Found::default();
+    let next = match only {
+        Some(only) if only > slot => only.0.into(),
+        Some(only) if only < slot => 0,
+        _ => {
+            let last = only.unwrap_or(LAST_SLOT);
+            let end = cluster.slots().last_stable(slot).min(last);
+            let visit = |record: &_| found.add(keyspace, options, record);
+            match keyspace.scan_slots(db, (slot, position), end, options.count, visit) {
+                Some((slot, at)) => (at * FINGERPRINTS + own) * SLOT_RANGE + u64::from(slot.0),
+                None if end < last => u64::from(end.0) + 1,
+                None => 0,
+            }
+        }
+    };
+    found.reply(ctx, itoa::Buffer::new().format(next));
 }
 
 /// Returns the options of SCAN, and the value of SLOT.
@@ -97,9 +131,9 @@ fn end_of_range(cluster: &Cluster, first: Slot, last: Slot) -> Slot {
 
 /// The order of keys depends on the seed of the hash function. Each process has its own seed,
 /// unless `hash-seed` is set.
-fn fingerprint(cluster: &Cluster, shares_seed: bool) -> String {
-    let id = cluster.me().id;
-    format!("{:08x}", hash(if shares_seed { &[][..] } else { &id.as_bytes()[..] }) as u32)
+fn fingerprint(cluster: &Cluster, config: &Config) -> u32 {
+    let (id, shares_seed) = (cluster.me().id, config.hash_seed.is_some());
+    hash(if shares_seed { &[][..] } else { &id.as_bytes()[..] }) as u32
 }
 
 /// The cursor for the beginning of a slot, on any node.

@@ -58,6 +58,8 @@ struct Totals {
     dbs: Vec<DbOverhead>,
     /// The port of the asking client, if that is a port of Sentinel.
     sentinel_port: Option<u16>,
+    /// The same for the standalone port.
+    standalone_port: Option<u16>,
 }
 
 /// A section with its title, which is also its name in the arguments of INFO, and the function that
@@ -120,9 +122,11 @@ impl Core {
     /// Returns the text of the given sections. `running` is the client whose command runs, if any.
     pub fn info(&self, sections: Sections, running: Option<&Client>) -> String {
         let sentinel = running.filter(|client| client.is(ClientFlags::SENTINEL));
-        let sentinel_port =
-            sentinel.map(|it| self.ports.sentinel[usize::from(it.is(ClientFlags::TLS))]);
-        let mut totals = Totals { sentinel_port, ..Totals::default() };
+        let index = |client: &Client| usize::from(client.is(ClientFlags::TLS));
+        let sentinel_port = sentinel.map(|it| self.ports.sentinel[index(it)]);
+        let standalone = running.filter(|client| client.sees_one_server());
+        let standalone_port = standalone.map(|it| self.ports.standalone[index(it)]);
+        let mut totals = Totals { sentinel_port, standalone_port, ..Totals::default() };
         if sections.contains(Sections::MEMORY) {
             totals.clients_bytes = self.clients.memory(running);
             totals.dbs = self.memory.dbs(&self.keyspace);
@@ -142,7 +146,7 @@ impl Core {
         let totals = Totals {
             clients_bytes: self.clients.memory(None),
             dbs: self.memory.dbs(&self.keyspace),
-            sentinel_port: None,
+            ..Totals::default()
         };
         let mut fields = Fields::default();
         sections.selected().for_each(|(_, _, fill)| fill(self, &totals, &mut fields));

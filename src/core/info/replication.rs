@@ -7,9 +7,12 @@ use crate::io::clock;
 use crate::observe::fields::Fields;
 use crate::observe::fields::Value::Status;
 
-pub(super) fn replication(core: &Core, _: &Totals, fields: &mut Fields) {
+pub(super) fn replication(core: &Core, totals: &Totals, fields: &mut Fields) {
     let (replication, config, now_ms) = (&core.replication, &core.config, core.now.ms());
-    replication.describe_role(&core.log, config, now_ms, fields);
+    match totals.standalone_port {
+        Some(_) => fields.add("role", "master"),
+        None => replication.describe_role(&core.log, config, now_ms, fields),
+    }
     fields.add("connected_slaves", replication.sessions().len());
     if config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0 {
         fields.add("min_slaves_good_slaves", core.quorum().good_replicas());

@@ -23,7 +23,7 @@ pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("redis_git_sha1", version::GIT_SHA1);
     fields.add("redis_git_dirty", version::GIT_DIRTY);
     fields.add("redis_build_id", format!("{:x}", version::build_id()));
-    let mode = if core.config.cluster_enabled { "cluster" } else { "standalone" };
+    let mode = if shows_cluster(core, totals) { "cluster" } else { "standalone" };
     let mode = totals.sentinel_port.map_or(mode, |_| "sentinel");
     fields.add("redis_mode", mode);
     fields.add("server_mode", mode);
@@ -37,7 +37,10 @@ pub(super) fn server(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("process_id", facts.process_id);
     fields.add("process_supervised", core.config.startup.supervisor.map_or("no", Choice::word));
     fields.add("run_id", identity.run_id.as_str());
-    fields.add("tcp_port", totals.sentinel_port.unwrap_or(core.config.port));
+    fields.add(
+        "tcp_port",
+        totals.sentinel_port.or(totals.standalone_port).unwrap_or(core.config.port),
+    );
     fields.add("server_time_usec", core.now.unix_us);
     fields.add("uptime_in_seconds", uptime);
     fields.add("uptime_in_days", uptime / (24 * 3600));
@@ -142,8 +145,12 @@ pub(super) fn cpu(core: &Core, _: &Totals, fields: &mut Fields) {
     }
 }
 
-pub(super) fn cluster(core: &Core, _: &Totals, fields: &mut Fields) {
-    fields.add("cluster_enabled", core.config.cluster_enabled);
+pub(super) fn cluster(core: &Core, totals: &Totals, fields: &mut Fields) {
+    fields.add("cluster_enabled", shows_cluster(core, totals));
+}
+
+fn shows_cluster(core: &Core, totals: &Totals) -> bool {
+    core.config.cluster_enabled && totals.standalone_port.is_none()
 }
 
 /// The fields of CLUSTER INFO.

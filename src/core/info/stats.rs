@@ -23,6 +23,10 @@ pub(super) fn stats(core: &Core, _: &Totals, fields: &mut Fields) {
     fields.add("tracking_total_keys", core.clients.tracking().keys());
     fields.add("tracking_total_items", core.clients.tracking().items());
     fields.add("tracking_total_prefixes", core.clients.tracking().prefixes());
+    if core.ports.has_standalone() {
+        fields.add("total_forwarded_requests", core.stats.forwarded_requests);
+        fields.add("forwarding_links", core.forwarding.links());
+    }
     fields.add("unexpected_error_replies", core.stats.unexpected_errors);
     fields.add("total_error_replies", core.stats.errors_total);
     fields.add(

@@ -59,7 +59,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     }
     instance(&fields, &mut sheet);
     replication::write(&fields, &mut sheet);
-    databases(&fields, core.keyspace.databases(), &mut sheet);
+    databases(&fields, core.keyspace.ordinary_databases(), &mut sheet);
     limits(core, &mut sheet);
     if may_run("config get *") {
         directives(core, &mut sheet);

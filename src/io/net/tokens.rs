@@ -14,6 +14,8 @@ pub enum Source {
     Handshake(usize),
     /// A link of the cluster bus.
     Link(usize),
+    /// A link for the requests of the standalone port.
+    Forward(usize),
     /// An HTTP connection.
     Http(usize),
     /// A listener for clients.
@@ -49,6 +51,7 @@ impl Source {
             8 => Source::Signals,
             9 => Source::Waker,
             10 => Source::Export,
+            11 => Source::Forward(number),
             _ => unreachable!("each token comes from a source"),
         }
     }
@@ -67,6 +70,7 @@ impl Source {
             Source::Signals => (8, 0),
             Source::Waker => (9, 0),
             Source::Export => (10, 0),
+            Source::Forward(number) => (11, number),
         };
         Token(kind << KIND_SHIFT | number)
     }
@@ -78,7 +82,7 @@ mod tests {
 
     #[test]
     fn every_source_has_its_own_token() {
-        let kinds = [Client, Handshake, Link, Http, Listener, BusListener, HttpListener];
+        let kinds = [Client, Handshake, Link, Forward, Http, Listener, BusListener, HttpListener];
         let numbered = kinds.into_iter().flat_map(|kind| [kind(0), kind(1_000_000)]);
         for source in numbered.chain([PrimaryLink, Export, Signals, Waker]) {
             assert_eq!(Source::of(source.token()), source);

@@ -219,7 +219,7 @@ fn watches_break_on_any_change() {
             keyspace.swap(0, 1);
             true
         },
-        |keyspace, key| keyspace.flush_slot(0, key.slot(), Free::Now) > 0,
+        |keyspace, key| keyspace.flush_slot(0, key.slot, Free::Now) > 0,
     ];
     for change in changes {
         let mut keyspace = standalone();

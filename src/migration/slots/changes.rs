@@ -4,7 +4,7 @@
 use crate::base::limits::PIPELINE_BATCH;
 use crate::base::numbers::parse_i64;
 use crate::cluster::SlotSet;
-use crate::keyspace::Slot;
+use crate::keyspace::Sharding;
 use crate::log::{Log, write_select};
 use crate::resp::request::{Batch, Limits, Parser, Sender};
 use crate::resp::{Args, Output, write_command};
@@ -27,6 +27,7 @@ pub(super) struct Changes {
     /// The databases that the log and `picked` have selected.
     log_db: usize,
     picked_db: Option<usize>,
+    sharding: Sharding,
     /// Whether the changes of function libraries are picked, too.
     picks_libraries: bool,
     /// The commands that the target does not have yet.
@@ -36,7 +37,7 @@ pub(super) struct Changes {
 impl Changes {
     pub(super) fn begin(log: &mut Log, picks_libraries: bool) -> Changes {
         log.select_again();
-        Changes { next: log.end(), picks_libraries, ..Changes::default() }
+        Changes { next: log.end(), sharding: log.sharding(), picks_libraries, ..Changes::default() }
     }
 
     /// Reads the log to its end.
@@ -67,15 +68,15 @@ impl Changes {
             for index in 0..batch.len() {
                 let (args, bytes) = (batch.args(index, input), &input[start..batch.end(index)]);
                 start = batch.end(index);
-                if args.at(0) == b"SELECT" {
+                if args.at(0).eq_ignore_ascii_case(b"SELECT") {
                     self.log_db = args.get(1).and_then(parse_i64).unwrap_or(0) as usize;
                 } else if self.picks_libraries && args.at(0).eq_ignore_ascii_case(b"FUNCTION") {
                     self.picked.append(&repeatable(args));
-                } else if first_key(args)
-                    .is_some_and(|it| slots.contains(Slot::of_key(args.at(it))))
-                {
+                } else if first_key(args).is_some_and(|it| {
+                    slots.contains(self.sharding.slot_of(self.log_db, args.at(it)))
+                }) {
                     if self.picked_db.replace(self.log_db) != Some(self.log_db) {
-                        write_select(self.picked.tail(), self.log_db);
+                        write_select(self.picked.tail(), self.log_db, self.sharding);
                     }
                     self.picked.append(bytes);
                 }

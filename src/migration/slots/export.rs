@@ -4,7 +4,7 @@
 use std::io;
 
 use super::changes::{Changes, FirstKey};
-use super::handshake::Handshake;
+use super::handshake;
 use super::pieces::Pieces;
 use super::{
     Action, Env, Facts, Flow, HEARTBEAT_MS, Operation, Outcome, SlotMigrations, State, fail,
@@ -17,6 +17,7 @@ use crate::clients::{ClientId, Clients};
 use crate::cluster::{Cluster, GiveOutcome, MigrationId, NodeId, SlotSet};
 use crate::io::net::Established;
 use crate::log::Log;
+use crate::migration::handshake::Handshake;
 use crate::rdb::{WriteOptions, dump};
 use crate::replication::replica_output_limit;
 use crate::resp::{Args, write_command};
@@ -313,13 +314,13 @@ impl Export {
             Export::Queued => {
                 facts.check(env)?;
                 if env.cluster.slot_states.has_in_shard(&facts.slots) {
-                    *self = Export::Connecting(Handshake::begin(facts, env)?);
+                    *self = Export::Connecting(handshake::begin(facts, env)?);
                     return self.poll(facts, first_key, bandwidth, env);
                 }
             }
             Export::Connecting(handshake) => {
                 facts.check(env)?;
-                if handshake.poll()?
+                if handshake::poll(handshake, facts, env)?
                     && let Export::Connecting(handshake) = std::mem::replace(self, Export::Queued)
                 {
                     facts.note_heard(env);

@@ -4,10 +4,11 @@
 
 use std::io;
 
-use super::handshake::{connect, login};
+use super::handshake::connect;
 use super::{Env, SlotMigrations};
 use crate::cluster::NodeId;
 use crate::keyspace::Slot;
+use crate::migration::handshake::login;
 use crate::resp::Outgoing;
 
 /// The keys of one MIGRATE.
@@ -31,7 +32,7 @@ impl SlotMigrations {
     pub fn send_keys(&mut self, slot: Slot, target: NodeId, env: &mut Env<'_>) {
         if self.is_idle() {
             let mut connection = connect(&env.cluster.me().address, env);
-            let login = login(env);
+            let login = login(env.config);
             let awaited = (login.is_some().into(), env.now.ms());
             connection.output().extend(login.unwrap_or_default());
             self.remainder =

@@ -10,6 +10,7 @@ mod handover;
 mod links;
 mod membership;
 mod migration;
+mod one_server;
 mod partition;
 mod promise;
 mod reshard;
