@@ -492,7 +492,8 @@ directives! {
     standalone_tls_port: u16 = 0 =>
         row("standalone-tls-port", plain(0, 65535)).immutable().hidden();
     /// Whether the standalone port runs a transaction over several slots as a pipeline.
-    standalone_split_transactions: bool = false => row("standalone-split-transactions", ()).hidden();
+    standalone_split_transactions: bool = false =>
+        row("standalone-split-transactions", ()).hidden();
     /// The name of the group of nodes that clients see as one standalone server.
     failover_group: Option<Vec<u8>> = None =>
         row("failover-group", Text::checked(checks::group_name)).immutable().hidden();

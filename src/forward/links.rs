@@ -87,8 +87,8 @@ impl Link {
         Ok(end.map(|_| std::mem::take(&mut self.begun).into()))
     }
 
-    /// Returns whether the link must write again without a further event. A failed write is ignored,
-    /// because replies may still be unread. The read finds the end of the connection.
+    /// Returns whether the link must write again without a further event. A failed write is
+    /// ignored, because replies may still be unread. The read finds the end of the connection.
     fn write(&mut self) -> bool {
         if self.output.is_empty() || !self.socket.is_writable() {
             return false;
@@ -311,7 +311,10 @@ impl Links {
     pub fn close_old(&mut self, env: &Env<'_>) -> Vec<NodeIndex> {
         let is_older = |since_ms, age_ms| env.now_ms.saturating_sub(since_ms) > age_ms;
         for pool in self.pools.values_mut() {
-            let is_old = |&id: &LinkId| matches!(&self.all[id], Connection::Open(it) if is_older(it.idle_since_ms, IDLE_MS));
+            let is_old = |&id: &LinkId| match &self.all[id] {
+                Connection::Open(link) => is_older(link.idle_since_ms, IDLE_MS),
+                Connection::Opening { .. } => unreachable!("an idle link is open"),
+            };
             let count =
                 pool.idle[..pool.idle.len().saturating_sub(SHARED_MAX)].partition_point(is_old);
             pool.idle.drain(..count).for_each(|id| drop(self.all.remove(id)));

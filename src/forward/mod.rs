@@ -6,15 +6,16 @@
 //!   have their replies. A blocked client is not read, and that is all the back-pressure.
 //! - A request has one *part*, or one for each of its slots or nodes.
 //! - A *section* is the parts of one round for one node.
-//! - A *link* is a connection to the client port of a node. At the end of a turn, an idle link takes
-//!   the sections of all clients in one write. Parts for the entry itself use a link, too.
+//! - A *link* is a connection to the client port of a node. At the end of a turn, an idle link
+//!   takes the sections of all clients in one write. Parts for the entry itself use a link, too.
 //!
 //! The owner holds replies and checks its lease as for any client. Five rules keep the entry from
 //! adding a fault:
 //!
 //! 1. A write that may have run is never sent again. If its link breaks, its client is closed.
 //! 2. A refusal is a push, and not an error text. A script can write and then return `-MOVED`.
-//! 3. After a refusal, the owner refuses the rest of the section. Otherwise the rest could overtake.
+//! 3. After a refusal, the owner refuses the rest of the section. Otherwise the rest could
+//!    overtake.
 //! 4. A client has one round at a time, and a round has one attempt at a time.
 //! 5. The bus decides about time. An open link has no timeout, and closes when its node is failing.
 //!    Refused parts go again when the slot table changes, and in each cron, for two node timeouts.

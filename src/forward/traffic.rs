@@ -1,5 +1,5 @@
-//! The two steps of a turn. [`Forwarding::receive`] gives replies to their rounds before clients are
-//! served. [`Forwarding::send`] begins attempts, and writes their sections afterwards.
+//! The two steps of a turn. [`Forwarding::receive`] gives replies to their rounds before clients
+//! are served. [`Forwarding::send`] begins attempts, and writes their sections afterwards.
 
 use std::borrow::Cow;
 

@@ -4,8 +4,9 @@
 //! that has the slot. The position is a cursor in the table of this slot. It is valid only in a
 //! process with that fingerprint, so any other process begins the slot again.
 //!
-//! SCAN on the standalone port is the same with a number as its cursor. From the low bits up, it has
-//! 14 bits of slot, 11 of fingerprint and the position. Up to 28 of those fit a JavaScript number.
+//! SCAN on the standalone port is the same with a number as its cursor. From the low bits up, it
+//! has 14 bits of slot, 11 of fingerprint and the position. Up to 28 of those fit a JavaScript
+//! number.
 
 use std::sync::LazyLock;
 
@@ -56,7 +57,8 @@ pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// SCAN for a client of the standalone port. The gate has checked that this node serves the slot of
-/// the cursor. A cursor without a fingerprint tells the entry that the slots of this node have ended.
+/// the cursor. A cursor without a fingerprint tells the entry that the slots of this node have
+/// ended.
 pub(in crate::commands) fn scan_one_server(ctx: &mut Context<'_>, cursor: u64, options: &Options) {
     const SLOT_RANGE: u64 = SLOTS as u64;
     const FINGERPRINTS: u64 = 1 << 11;

@@ -1,5 +1,5 @@
-//! Which slots a request of the standalone port needs. Unlike on the ordinary port, a request without
-//! keys may need slots, too.
+//! Which slots a request of the standalone port needs. Unlike on the ordinary port, a request
+//! without keys may need slots, too.
 
 use crate::base::limits::SLOTS;
 use crate::base::numbers::parse_cursor;

@@ -71,7 +71,7 @@ fn the_list_follows_the_keys() {
         keyspace.set_expire(0, &a, Some(START_MS as i64 + 1));
         assert_eq!(keyspace.field_expiring_len(0), 4);
         if keyspace.is_cluster() {
-            keyspace.flush_slot(0, a.slot(), Free::Now);
+            keyspace.flush_slot(0, a.slot, Free::Now);
         } else {
             keyspace.set_now(START_MS + 2);
             assert!(keyspace.lookup_read(0, &a).is_none());

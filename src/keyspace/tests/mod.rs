@@ -316,7 +316,7 @@ fn slots_of_a_cluster() {
     for i in 0..500 {
         set(&mut keyspace, &format!("{{tag{}}}{i}", i % 3), "x", after(i));
     }
-    let slot = keyspace.key(b"{tag1}").slot();
+    let slot = keyspace.key(b"{tag1}").slot;
     assert_eq!(slot, Slot::of_key(b"tag1"));
     assert_eq!((keyspace.count_in_slot(0, slot), keyspace.iter_slot(0, slot).count()), (167, 167));
     assert_eq!(keyspace.count_in_slot(0, Slot(0)), 0);

@@ -23,7 +23,16 @@ async fn connect(entry: HostId, db: usize) -> Connection {
 
 impl Scenario {
     fn as_one_server(seed: u64) -> Scenario {
-        Scenario::formed(seed, SHARDS, 1, &format!("{QUORUM}\nstandalone-port {STANDALONE_PORT}"))
+        Scenario::with_standalone_ports(seed, SHARDS, 1)
+    }
+
+    fn with_standalone_ports(seed: u64, shards: usize, replicas: usize) -> Scenario {
+        Scenario::formed(
+            seed,
+            shards,
+            replicas,
+            &format!("{QUORUM}\nstandalone-port {STANDALONE_PORT}"),
+        )
     }
 
     /// Begins clients that send pipelines without a pause, mostly to the first shard.
@@ -91,7 +100,7 @@ fn pipelines_keep_their_order_while_the_owner_changes() {
 #[test]
 fn a_read_outlasts_its_owner_and_a_write_ends_with_it() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::as_one_server(seed);
+        let scenario = Scenario::with_standalone_ports(seed, 1, 2);
         for (entry, request) in [(1, "GET {b}key"), (2, "SET {b}other 1")] {
             scenario.begin(async move {
                 let mut client = connect(entry, 0).await;
@@ -104,8 +113,8 @@ fn a_read_outlasts_its_owner_and_a_write_ends_with_it() {
             });
         }
         scenario.run_for(TIMEOUT / 2);
-        scenario.cut(&[0], &[1, 2, 3, 4, 5]);
-        scenario.cut(&[1, 2, 3, 4, 5], &[0]);
+        scenario.cut(&[0], &[1, 2]);
+        scenario.cut(&[1, 2], &[0]);
         scenario.wait_for_tasks();
     });
 }
@@ -114,9 +123,9 @@ fn a_read_outlasts_its_owner_and_a_write_ends_with_it() {
 #[test]
 fn a_move_and_a_handover_close_no_client() {
     for_each_seed(0..1, |seed| {
-        let scenario = Scenario::as_one_server(seed);
+        let scenario = Scenario::with_standalone_ports(seed, 2, 2);
         let end = simulated::now() + 3 * TIMEOUT;
-        for entry in [0, 1, 5] {
+        for entry in [1, 2, 4] {
             for request in ["BRPOP high low 0", "XREAD BLOCK 0 STREAMS log $"] {
                 scenario.begin(async move {
                     let reply = connect(entry, 1).await.call(request).await.unwrap();
@@ -135,11 +144,11 @@ fn a_move_and_a_handover_close_no_client() {
             client.pipeline(&["LPUSH low job job job", "XADD log * job 1"]).await.unwrap();
         });
         scenario.run_for(TIMEOUT / 2);
-        scenario.move_whole(UNSHARDED, 2);
+        scenario.move_whole(UNSHARDED, 0);
         scenario.run_up_to(TIMEOUT / 2);
-        scenario.terminate(2);
+        scenario.terminate(0);
         scenario.wait_for_tasks();
-        assert_eq!(scenario.owner(UNSHARDED), Some(5));
+        assert!(matches!(scenario.owner(UNSHARDED), Some(2 | 4)));
     });
 }
 
