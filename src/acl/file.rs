@@ -24,6 +24,16 @@ impl Acl {
         config: &Config,
         context: RuleContext<'_>,
     ) -> Result<Vec<UserId>, FileErrors> {
+        self.load_except(config, context, |_| false)
+    }
+
+    /// Like [`Acl::load`], but neither adds, changes nor deletes a user whose name `stays` accepts.
+    pub fn load_except(
+        &mut self,
+        config: &Config,
+        context: RuleContext<'_>,
+        stays: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<UserId>, FileErrors> {
         let name = String::from_utf8_lossy(&config.aclfile);
         let text = disk().read(&config.path(&config.aclfile)).map_err(|error| {
             let words = strerror(&error);
@@ -35,6 +45,7 @@ impl Acl {
             default.set_passwords(&config.accepted_passwords());
             users.push(default);
         }
+        users.retain(|user| !stays(&user.name));
         let is_closed = |user: &User| *user.name == *DEFAULT_USER && !user.is_open();
         if context.forbids_password && users.iter().any(is_closed) {
             return Err(FileErrors(format!("{name}: {OPEN_BUS}")));
@@ -51,7 +62,7 @@ impl Acl {
             }
             self.put(user);
         }
-        let gone = self.ids.keys().filter(|name| !names.contains(*name));
+        let gone = self.ids.keys().filter(|name| !names.contains(*name) && !stays(name));
         for name in gone.cloned().collect::<Vec<_>>() {
             self.delete_user(&name);
         }

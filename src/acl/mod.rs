@@ -242,20 +242,27 @@ impl Acl {
         rules: &[&[u8]],
         context: RuleContext<'_>,
     ) -> Result<Option<UserId>, RulesError> {
-        let Some((id, known)) = self.by_name(name) else {
-            let mut user = User::new(name, context.all_channels);
-            user.apply_all(rules, context)?;
-            self.put(user);
-            return Ok(None);
-        };
-        let mut user = known.clone();
+        let user = self.changed_user(name, rules, context)?;
+        let narrowed = self.by_name(name).filter(|(_, known)| !user.has_channels_of(known));
+        let narrowed = narrowed.map(|(id, _)| id);
+        self.put(user);
+        Ok(narrowed)
+    }
+
+    /// The user that [`Acl::set_user`] would store.
+    pub fn changed_user(
+        &self,
+        name: &[u8],
+        rules: &[&[u8]],
+        context: RuleContext<'_>,
+    ) -> Result<User, RulesError> {
+        let known = self.by_name(name).map(|(_, known)| known.clone());
+        let mut user = known.unwrap_or_else(|| User::new(name, context.all_channels));
         user.apply_all(rules, context)?;
-        if id == UserId::DEFAULT && context.forbids_password && !user.is_open() {
+        if name == DEFAULT_USER && context.forbids_password && !user.is_open() {
             return Err(RulesError::OpenBus);
         }
-        let hears_less = !user.has_channels_of(known);
-        self.put(user);
-        Ok(hears_less.then_some(id))
+        Ok(user)
     }
 
     /// Creates a user from the rules of a configuration file. If the name is `default`, the new

@@ -154,6 +154,16 @@ impl User {
         (self.nopass | bool::from(found)) & self.enabled
     }
 
+    /// Whether a client gets in with this password, or with `None` without one.
+    pub fn logs_in_with(&self, password: Option<&[u8]>) -> bool {
+        password.map_or(self.is_open(), |password| self.accepts(&Hash::of(password)))
+    }
+
+    /// Whether the user has a password, or is a default user that keeps strangers out.
+    pub fn is_guarded(&self) -> bool {
+        !self.passwords.is_empty() || *self.name == *super::DEFAULT_USER && !self.is_open()
+    }
+
     /// Logs a hint if the user may not log in.
     pub(super) fn warn_if_disabled(&self) {
         if !self.enabled {
@@ -257,6 +267,11 @@ impl User {
     /// Returns `user`, the name and the rules, for the ACL file and ACL LIST.
     pub fn line(&self) -> &[u8] {
         self.line.get_or_init(|| [b"user ", &self.words().join(&b' ')[..]].concat().into())
+    }
+
+    /// The part of [`User::line`] after the name.
+    pub fn rules(&self) -> &[u8] {
+        &self.line()["user ".len() + self.name.len() + 1..]
     }
 
     /// Returns the name and the rules for a configuration file, in which words can be quoted.

@@ -40,6 +40,8 @@ pub(super) enum Message {
 #[serde(default)]
 pub(super) struct Stored {
     pub(super) acceptor: Acceptor,
+    /// Only in a file of release 0.1.0.
+    #[serde(skip_serializing)]
     pub(super) switches: Switches,
 }
 

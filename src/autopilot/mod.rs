@@ -25,7 +25,7 @@
 //! | `orders.rs` | `Orders` | checks an order, and performs it |
 //! | `message.rs`, `outbox.rs` | `Outbox` | the messages, and their sending over several turns |
 //! | `checks.rs` | | reads the texts of peers, and limits what they can cause |
-//! | `switches.rs` | `Switches` | an operator's requests to the whole cluster |
+//! | `switches.rs` | `Switch` | an operator's requests to the whole cluster |
 //! | `vacancy.rs` | | whether a shard needs this spare, for `/readyz` |
 //! | `status.rs` | `Timeline` | what people see |
 //! | `troubles.rs` | `Troubles` | the list of all that is wrong, with or without seeds |
@@ -72,7 +72,7 @@ use self::status::Timeline;
 pub use self::status::{Activity, Event, Status};
 pub use self::survey::VIEW_PATIENCE_MS;
 use self::survey::{Ended, Surveys};
-use self::switches::Switches;
+use self::switches::{Switch, Switches};
 pub use self::symptoms::Symptom;
 use self::symptoms::Symptoms;
 pub use self::troubles::{TroubleKind, Troubles};
@@ -124,7 +124,8 @@ pub enum Action {
 /// The autopilot of one node.
 pub struct Autopilot {
     settings: Settings,
-    switches: Switches,
+    /// The state of [`Switch::Pause`] to which this autopilot has reacted.
+    is_paused: bool,
     joining: Joining,
     surveys: Surveys,
     balancing: Balancing,
@@ -147,14 +148,15 @@ pub struct Autopilot {
 impl Autopilot {
     /// Continues from the state that `cluster` has read from nodes.conf.
     pub fn start(
-        cluster: &Cluster,
+        cluster: &mut Cluster,
         settings: Settings,
         mut rng: Rng,
     ) -> Result<Autopilot, format::Error> {
         let Stored { acceptor, switches } = Stored::parse(cluster.store.autopilot_state())?;
+        cluster.shared.merge(switches.items(), 0);
         Ok(Autopilot {
             settings,
-            switches,
+            is_paused: Switch::Pause.is_on(cluster),
             joining: Joining::new(acceptor, Rng::seeded(rng.next_u64())),
             surveys: Surveys::default(),
             balancing: Balancing::default(),
@@ -180,12 +182,12 @@ impl Autopilot {
     // ---- reading the state
 
     pub fn is_paused(&self) -> bool {
-        self.switches.is_paused()
+        self.is_paused
     }
 
     /// The warnings are the texts of all troubles.
     pub fn status(&self, cluster: &Cluster, now_ms: u64) -> Status {
-        let status = self.timeline.current_status(cluster, self.switches, self.settings, now_ms);
+        let status = self.timeline.current_status(cluster, self.settings, now_ms);
         Status { warnings: self.troubles.iter().map(|it| it.text.clone()).collect(), ..status }
     }
 
@@ -206,14 +208,12 @@ impl Autopilot {
 
     /// Stops or continues the autopilot on all nodes (CLUSTER AUTOPILOT PAUSE and RESUME).
     pub fn set_paused(&mut self, is_paused: bool, cluster: &mut Cluster, env: Env) {
-        let switches = self.switches.with_pause(is_paused, cluster.unix_ms(env.now_ms));
-        self.announce_switches(switches, cluster, env);
+        self.turn(Switch::Pause, is_paused, cluster, env);
     }
 
     /// Asks the planner to even out the shards (CLUSTER BALANCE), or ends that request.
     pub fn set_balancing(&mut self, is_wanted: bool, cluster: &mut Cluster, env: Env) {
-        let switches = self.switches.with_balance(is_wanted, cluster.unix_ms(env.now_ms));
-        self.announce_switches(switches, cluster, env);
+        self.turn(Switch::Balance, is_wanted, cluster, env);
     }
 
     /// CLUSTER LEAVE, after [`planner::check_leaving`]. With `false`, CLUSTER LEAVE CANCEL.
@@ -275,7 +275,7 @@ impl Autopilot {
         // Without seeds, the planner rests until a node has work for it.
         let has_work = cluster.peers.is_leaving_cluster()
             || self.settings.auto_balance
-            || self.switches.wants_balance();
+            || Switch::Balance.is_on(cluster);
         if has_work && !cluster.settings.has_seeds() && self.ticks.is_multiple_of(WAKE_TICKS) {
             self.wake_planner(cluster);
         }
@@ -289,7 +289,7 @@ impl Autopilot {
         }
         self.watched_ms = now_ms;
         let symptoms = self.symptoms.update(own, cluster, now_ms);
-        let status = self.timeline.current_status(cluster, self.switches, self.settings, now_ms);
+        let status = self.timeline.current_status(cluster, self.settings, now_ms);
         self.troubles.update(symptoms, status, &mut self.timeline, cluster, now_ms);
     }
 
@@ -337,7 +337,7 @@ impl Autopilot {
     ) {
         let mut report = Box::new(Report::new(facts, self.settings, self.open_slots, cluster, env));
         report.refusal = self.orders.refusal.take();
-        let (nonce, switches) = (question.nonce, self.switches);
+        let (nonce, switches) = (question.nonce, Switches::of(cluster));
         self.orders.on_reported(to, nonce, env.now_ms);
         Message::Report { nonce, switches, report }.send(&[to], cluster);
     }
@@ -349,6 +349,9 @@ impl Autopilot {
             for notice in cluster.out.take_notices() {
                 self.on_notice(notice, cluster, env);
             }
+        }
+        if cluster.shared.is_due() {
+            self.follow_pause(cluster);
         }
     }
 
@@ -370,7 +373,6 @@ impl Autopilot {
             Notice::ProbeConnected(link) => self.joining.on_probe_connected(link),
             Notice::StateSynced => self.joining.wake(),
             Notice::Reset => {
-                self.switches = Switches::default();
                 self.symptoms = Symptoms::default();
                 self.joining.reset();
             }
@@ -386,7 +388,7 @@ impl Autopilot {
     fn on_message(&mut self, sender: Sender, message: Message, cluster: &mut Cluster, env: Env) {
         match message {
             Message::Ask { question, switches, news } => {
-                self.merge_switches(switches, cluster);
+                cluster.shared.merge(switches.items(), env.now_ms);
                 if let Some(news) = news
                     && sender.id != cluster.me().id
                 {
@@ -395,7 +397,7 @@ impl Autopilot {
                 self.actions.push(Action::Report { to: sender.id, question });
             }
             Message::Report { nonce, switches, report } => {
-                self.merge_switches(switches, cluster);
+                cluster.shared.merge(switches.items(), env.now_ms);
                 let received = Received { sender, report: *report };
                 if let Some(node) = cluster.nodes().find(&received.sender.id)
                     && !received.agrees(node, cluster)
@@ -409,7 +411,7 @@ impl Autopilot {
             Message::Order { nonce, order } => self.on_order(sender.id, nonce, order, cluster, env),
             Message::Events { events } => self.timeline.on_events(events, env.now_ms),
             Message::Wake { switches } => {
-                self.merge_switches(switches, cluster);
+                cluster.shared.merge(switches.items(), env.now_ms);
                 self.surveys.wake(env.now_ms);
             }
             Message::Symptoms { symptoms } => {
@@ -441,25 +443,24 @@ impl Autopilot {
 
     // ---- the state in nodes.conf
 
-    /// Call this after the acceptor or the switches may have changed.
+    /// Call this after the acceptor may have changed.
     fn store(&self, cluster: &mut Cluster) {
-        let stored = Stored { acceptor: self.joining.acceptor().clone(), switches: self.switches };
+        let stored = Stored { acceptor: self.joining.acceptor().clone(), ..Stored::default() };
         cluster.store.set_autopilot_state(stored.text());
     }
 
-    fn announce_switches(&mut self, switches: Switches, cluster: &mut Cluster, env: Env) {
-        self.merge_switches(switches, cluster);
+    // ---- the switches
+
+    fn turn(&mut self, switch: Switch, is_on: bool, cluster: &mut Cluster, env: Env) {
+        switch.turn(is_on, cluster, env.now_ms);
+        self.follow_pause(cluster);
         self.surveys.wake(env.now_ms);
-        self.outbox.post_to_others(&Message::Wake { switches }, cluster);
+        self.outbox.post_to_others(&Message::Wake { switches: Switches::of(cluster) }, cluster);
     }
 
-    fn merge_switches(&mut self, other: Switches, cluster: &mut Cluster) {
-        let old = self.switches;
-        self.switches = old.merged(other);
-        if self.switches != old {
-            self.store(cluster);
-        }
-        if self.is_paused() && !old.is_paused() {
+    fn follow_pause(&mut self, cluster: &Cluster) {
+        let was_paused = std::mem::replace(&mut self.is_paused, Switch::Pause.is_on(cluster));
+        if self.is_paused && !was_paused {
             self.actions.push(Action::CancelMoves);
         }
     }
@@ -468,7 +469,8 @@ impl Autopilot {
 
     fn wake_planner(&self, cluster: &mut Cluster) {
         if let Some(planner) = planner(cluster) {
-            Message::Wake { switches: self.switches }.send(&[cluster.nodes()[planner].id], cluster);
+            Message::Wake { switches: Switches::of(cluster) }
+                .send(&[cluster.nodes()[planner].id], cluster);
         }
     }
 
@@ -495,7 +497,7 @@ impl Autopilot {
         };
         let asked = self.surveys.begin(question.nonce, cluster, env.now_ms);
         let news = plans.then(|| self.timeline.take_news());
-        self.outbox.post(&Message::Ask { question, switches: self.switches, news }, asked);
+        self.outbox.post(&Message::Ask { question, switches: Switches::of(cluster), news }, asked);
     }
 
     fn end_survey_if_over(&mut self, cluster: &Cluster, env: Env) {
@@ -514,7 +516,7 @@ impl Autopilot {
             self.balancing.stop_measuring();
             return false;
         }
-        let is_requested = self.switches.wants_balance();
+        let is_requested = Switch::Balance.is_on(cluster);
         picture.view.policy.balance = self.balancing.urge(is_requested, &reports, env.now_ms);
         let mut plan = planner::plan(&picture.view);
         let timeout_ms = cluster.settings.node_timeout_ms;

@@ -51,7 +51,9 @@ impl Orders {
         // An operator may send REPLACE-LOST to any node. A claim takes only slots that are lost.
         let may_order = matches!(order, Order::Claim { .. })
             || cluster.nodes().find(&from).is_some_and(|sender| leader::may_plan(cluster, sender));
-        let is_able = !cluster.role.is_stopping() && !env.copied.is_loading;
+        let is_able = !cluster.role.is_stopping()
+            && !env.copied.is_loading
+            && !cluster.shared.is_behind(cluster.nodes());
         let is_admitted = self.reported.get(&from).is_some_and(is_current) && may_order && is_able;
         if is_admitted {
             self.reported.clear();

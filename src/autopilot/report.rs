@@ -111,7 +111,7 @@ impl Report {
 /// A primary is ready if it can commit. A replica is ready if it is in sync and counts for commits.
 fn is_ready(facts: &Facts, cluster: &Cluster, now_ms: u64) -> bool {
     let (shard, me) = (cluster.role.shard(), cluster.me());
-    if me.stall.is_some() {
+    if me.stall.is_some() || cluster.shared.is_behind(cluster.nodes()) {
         return false;
     }
     if me.is_primary() {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::message::Message;
 use super::outbox::Outbox;
-use super::switches::Switches;
+use super::switches::Switch;
 use super::{Settings, checks, scaled_ms};
 use crate::base::format;
 use crate::cluster::{Cluster, Env, NodeFlags};
@@ -209,13 +209,12 @@ impl Timeline {
     pub(super) fn current_status(
         &self,
         cluster: &Cluster,
-        switches: Switches,
         settings: Settings,
         now_ms: u64,
     ) -> Status {
         let stale_ms = scaled_ms(STALE_MS, cluster);
         let is_current = self.confirmed_ms.is_some_and(|at_ms| now_ms - at_ms < stale_ms);
-        let has_request = cluster.peers.is_leaving_cluster() || switches.wants_balance();
+        let has_request = cluster.peers.is_leaving_cluster() || Switch::Balance.is_on(cluster);
         let has_changed = || self.working_nodes != working_nodes(cluster);
         let known = self.status.clone();
         match known.activity {
@@ -225,7 +224,7 @@ impl Timeline {
             ),
             Activity::Forming if cluster.is_new() => known,
             _ if cluster.is_new() => Status::forming("this node looks up its seeds"),
-            _ if switches.is_paused() => {
+            _ if Switch::Pause.is_on(cluster) => {
                 Status { activity: Activity::Paused, reason: String::new(), ..known }
             }
             _ if cluster.settings.has_seeds()

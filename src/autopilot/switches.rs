@@ -1,56 +1,72 @@
-//! The requests of an operator that concern the whole cluster. Each node keeps a copy in
-//! nodes.conf, and most messages carry the sender's copy. So a request survives any planner.
+//! The requests of an operator that concern the whole cluster. Each is a shared item
+//! (`cluster/shared/`), so a request survives any planner.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::bounds;
+use crate::cluster::Cluster;
+use crate::cluster::shared::{Item, Kind, Text, Value, Version};
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Switches {
-    pause: Switch,
-    balance: Switch,
-}
-
-/// A switch is on if its number is odd. Each change makes the number greater. So of two copies, the
-/// copy with the greater number is the newer one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(transparent)]
-struct Switch {
-    #[serde(deserialize_with = "bounds::counter")]
-    number: u64,
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Switch {
+    Pause,
+    Balance,
 }
 
 impl Switch {
-    fn is_on(self) -> bool {
-        self.number % 2 == 1
+    pub(super) fn is_on(self, cluster: &Cluster) -> bool {
+        self.known(cluster).is_some_and(|item| item.value.text() == Some(b"on"))
     }
 
-    /// The new number is at least the time. So it wins even if this node has missed a change.
-    fn turned(self, is_on: bool, unix_ms: u64) -> Switch {
-        let number = self.number.saturating_add(1).max(unix_ms);
-        Switch { number: number.saturating_add((number % 2) ^ u64::from(is_on)) }
+    /// The new version is at least the time. So it wins even if this node has missed a change.
+    pub(super) fn turn(self, is_on: bool, cluster: &mut Cluster, now_ms: u64) {
+        let known = self.version(cluster);
+        let number = (known.number + 1).max(cluster.unix_ms(now_ms));
+        let number = number + ((number % 2) ^ u64::from(is_on));
+        cluster.shared.merge([self.item(Version { number, ..known })], now_ms);
+    }
+
+    fn name(self) -> Text {
+        Kind::Switch.name(match self {
+            Switch::Pause => b"pause",
+            Switch::Balance => b"balance",
+        })
+    }
+
+    fn known(self, cluster: &Cluster) -> Option<&Item> {
+        cluster.shared.items().get(&self.name().0)
+    }
+
+    fn version(self, cluster: &Cluster) -> Version {
+        self.known(cluster).map(|item| item.version).unwrap_or_default()
+    }
+
+    fn item(self, version: Version) -> Item {
+        let text = if version.number % 2 == 1 { "on" } else { "off" };
+        Item { name: self.name(), version, value: Value::Set(Text(text.into())) }
     }
 }
 
+/// The two items as release 0.1.0 writes them into nodes.conf, and demands them in messages: the
+/// number of each version, which is odd if the switch is on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Switches {
+    #[serde(deserialize_with = "bounds::counter")]
+    pause: u64,
+    #[serde(deserialize_with = "bounds::counter")]
+    balance: u64,
+}
+
 impl Switches {
-    pub(super) fn is_paused(self) -> bool {
-        self.pause.is_on()
+    pub(super) fn of(cluster: &Cluster) -> Switches {
+        let [pause, balance] =
+            [Switch::Pause, Switch::Balance].map(|it| it.version(cluster).number);
+        Switches { pause, balance }
     }
 
-    pub(super) fn wants_balance(self) -> bool {
-        self.balance.is_on()
-    }
-
-    pub(super) fn with_pause(self, is_on: bool, unix_ms: u64) -> Switches {
-        Switches { pause: self.pause.turned(is_on, unix_ms), ..self }
-    }
-
-    pub(super) fn with_balance(self, is_on: bool, unix_ms: u64) -> Switches {
-        Switches { balance: self.balance.turned(is_on, unix_ms), ..self }
-    }
-
-    /// The newer state of each switch.
-    pub(super) fn merged(self, other: Switches) -> Switches {
-        Switches { pause: self.pause.max(other.pause), balance: self.balance.max(other.balance) }
+    pub(super) fn items(self) -> impl Iterator<Item = Item> {
+        let numbers = [(Switch::Pause, self.pause), (Switch::Balance, self.balance)];
+        let turned = numbers.into_iter().filter(|&(_, number)| number > 0);
+        turned.map(|(switch, number)| switch.item(Version { epoch: 0, number }))
     }
 }

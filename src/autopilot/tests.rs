@@ -17,8 +17,9 @@ struct Node {
 }
 
 impl Node {
-    fn new(cluster: Cluster) -> Node {
-        let autopilot = Autopilot::start(&cluster, Settings::default(), Rng::seeded(1)).unwrap();
+    fn new(mut cluster: Cluster) -> Node {
+        let autopilot =
+            Autopilot::start(&mut cluster, Settings::default(), Rng::seeded(1)).unwrap();
         Node { cluster, autopilot }
     }
 
@@ -28,11 +29,7 @@ impl Node {
     }
 
     fn restart(&self) -> Node {
-        let (text, settings) = (self.cluster.to_nodes_conf(), self.cluster.settings.clone());
-        let now_ms = after(0).now_ms;
-        Node::new(
-            Cluster::from_nodes_conf(text.as_bytes(), settings, Rng::seeded(2), now_ms).unwrap(),
-        )
+        Node::new(crate::cluster::samples::restart(&self.cluster).unwrap())
     }
 }
 
@@ -61,6 +58,17 @@ fn a_switch_survives_a_restart_and_goes_on_from_its_bound() {
     assert!(node.autopilot.is_paused());
     node.receive(&other, &wake((greatest() + 2) & !1, 0), 2);
     assert!(!node.autopilot.is_paused());
+}
+
+#[test]
+fn a_pause_in_the_file_of_the_first_release_becomes_an_item() {
+    let [mut cluster, _] = founded(2);
+    cluster.store.set_autopilot_state(r#"1 {"switches":{"pause":7,"balance":0}}"#.into());
+    let mut node = Node::new(cluster);
+    node.autopilot.store(&mut node.cluster);
+    assert!(
+        node.cluster.store.autopilot_state().is_empty() && node.restart().autopilot.is_paused()
+    );
 }
 
 #[test]

@@ -9,12 +9,13 @@
 //!   memory counts toward the budget of `clients/preauth.rs`.
 //!
 //! `link.rs` has the states and buffers of one link. `nodes_file.rs` locks and replaces nodes.conf.
-//! `start.rs` creates the cluster from that file.
+//! `start.rs` creates the cluster from that file. `shared_file.rs` has the shared items.
 //!
 //! `config/access.rs` says when the bus may be open, and `io/tls/ways.rs` what a peer must prove.
 
 mod link;
 mod nodes_file;
+mod shared_file;
 mod start;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -214,6 +215,9 @@ impl Bus {
         let is_waiting = core.durability.has_uncommitted_changes() && core.quorum().is_required();
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.with_role(|role, cx| role.note_uncommitted_writes(is_waiting, cx.out));
+            if cluster.shared.wants_save(env.now_ms) {
+                shared_file::save(self.file.path(), cluster, env.now_ms);
+            }
             cluster.before_sleep(env);
         }
         self.carry_out(core);

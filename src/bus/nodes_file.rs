@@ -124,16 +124,20 @@ impl NodesFile {
             return Ok(());
         }
         let (new, text) = NodesFile::open(path)?;
-        let is_mine = |line: &[u8]| {
-            line.starts_with(mine.as_bytes()) && memchr::memmem::find(line, b" myself,").is_some()
-        };
-        if !text.is_empty() && !text.split(|&b| b == b'\n').any(is_mine) {
+        if !text.is_empty() && !is_file_of(&text, mine) {
             let words = format!("{} belongs to another cluster node", new.path.display());
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, words));
         }
         *self = new;
         Ok(())
     }
+}
+
+/// Whether the node with this ID has written `text`.
+pub(super) fn is_file_of(text: &[u8], id: &str) -> bool {
+    text.split(|&byte| byte == b'\n').any(|line| {
+        line.starts_with(id.as_bytes()) && memchr::memmem::find(line, b" myself,").is_some()
+    })
 }
 
 fn explain(words: &str, error: io::Error) -> io::Error {

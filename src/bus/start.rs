@@ -4,12 +4,13 @@
 
 use std::io;
 
-use super::Bus;
 use super::nodes_file::NodesFile;
+use super::{Bus, shared_file};
 use crate::autopilot::Autopilot;
 use crate::base::rng::Rng;
 use crate::base::text::strerror;
 use crate::cluster::Cluster;
+use crate::cluster::shared::{Items, Shared};
 use crate::config::Config;
 use crate::core::Core;
 use crate::core::cluster_settings::{Ports, autopilot_settings, cluster_settings};
@@ -22,13 +23,16 @@ pub struct SavedState {
     file: NodesFile,
     /// The text of nodes.conf. Empty for a new node.
     text: Vec<u8>,
+    /// The caller applies their users and directives before [`SavedState::join`].
+    pub items: Items,
 }
 
 impl SavedState {
-    /// Locks and reads nodes.conf.
+    /// Locks and reads nodes.conf, and reads the shared items.
     pub fn load(config: &Config) -> io::Result<SavedState> {
         let (file, text) = NodesFile::open(config.path(&config.cluster_config_file))?;
-        Ok(SavedState { file, text })
+        let items = shared_file::load(file.path(), &text)?;
+        Ok(SavedState { file, text, items })
     }
 
     /// Joins the cluster as the node that the file describes, or as a new node if the file is
@@ -41,9 +45,10 @@ impl SavedState {
     ) -> io::Result<Box<Bus>> {
         let bus = bound.first().and_then(Listener::address).map_or(0, |address| address.port());
         let ports = Ports { bus, ..core.ports };
-        let cluster = self.cluster(core, ports)?;
+        let mut cluster = self.cluster(core, ports)?;
+        cluster.shared = Shared::restored(std::mem::take(&mut self.items));
         let settings = autopilot_settings(&core.config);
-        let autopilot = Autopilot::start(&cluster, settings, Rng::seeded(core.rng.next_u64()));
+        let autopilot = Autopilot::start(&mut cluster, settings, Rng::seeded(core.rng.next_u64()));
         let autopilot = autopilot.map_err(|error| self.corrupted(error))?;
         core.voucher = Voucher::open(&core.config)?;
         core.join_cluster(cluster, autopilot, ports);

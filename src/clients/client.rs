@@ -165,6 +165,8 @@ pub enum Awaited {
     Migrate(Slot),
     /// A command of the autopilot waits for the reports of all nodes. Then it runs again.
     View,
+    /// A change of shared items waits for the receipts of other nodes (`dispatch/sharing/`).
+    Shared,
 }
 
 /// WAIT or WAITAOF waits for these acknowledgements of a change.

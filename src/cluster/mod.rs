@@ -14,6 +14,7 @@
 //! | `slot_states/` | [`SlotStates`] | Which shard owns a slot, and what are its keys here? |
 //! | `routing/` | [`Routing`] | Where does a request go? |
 //! | `store/` | [`Store`] | Does nodes.conf have each change? |
+//! | `shared/` | [`Shared`] | Which users, directives and libraries belong to all nodes? |
 //! | `redis_rules/` | | What can a foreign node do, and what do its claims mean? |
 //! | `wire/` | | What do packets and messages look like? |
 //! | `entries.rs` | `Entries` | What does a primary log besides the changes of keys? |
@@ -59,6 +60,7 @@ mod routing;
 #[cfg(any(test, fuzzing))]
 pub(crate) mod samples;
 mod settings;
+pub mod shared;
 mod slot_states;
 mod start;
 mod store;
@@ -85,6 +87,7 @@ use self::redis_rules::RedisRules;
 pub use self::role::{Gap, Group, Handover, Members, NoFailover, Obstacle, Role, Standing, Writes};
 pub use self::routing::{Census, Query, Route, Router, Routing, SlotTable, State};
 pub use self::settings::{EndpointType, Seed, Settings};
+use self::shared::Shared;
 pub use self::slot_states::{
     GiveOutcome, Import, KeyState, LogProgress, Moves, OpenSlot, Service, SlotState, SlotStates,
 };
@@ -158,6 +161,7 @@ pub struct Cluster {
     pub store: Store,
     pub leaving: Leaving,
     pub libraries: Libraries,
+    pub shared: Shared,
     entries: Entries,
     ownership: Ownership,
     pub out: Outbox,

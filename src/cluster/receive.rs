@@ -220,6 +220,7 @@ impl Arrival<'_> {
                 _ => {}
             }
         }
+        cluster.shared.on_heartbeat(header.sender, extensions, &mut cluster.peers, env.now_ms);
         cluster.peers.process_names(sender, extensions);
         cluster.peers.note_shared_place(sender);
         if is_forgotten {
@@ -429,7 +430,13 @@ impl Arrival<'_> {
             Message::Libraries { texts } => {
                 cluster.libraries.on_libraries(texts, cluster.has_slots(), &mut cluster.out)
             }
+            Message::Shared(message) => self.on_shared(message, cluster),
         }
+    }
+
+    fn on_shared(self, message: super::shared::Message, cluster: &mut Cluster) {
+        let Cluster { shared, peers, out, .. } = cluster;
+        shared.on_message(self.header.sender, message, peers, out, self.env.now_ms);
     }
 
     fn on_save_vote(self, term: Term<NodeId>, record: SharedRecord, cluster: &mut Cluster) {

@@ -1,5 +1,6 @@
 //! Nodes and messages for tests and for fuzz targets.
 
+use super::shared::{self, Shared};
 use super::{Address, Cluster, Copied, Env, Founder, Settings, SlotKeys};
 use crate::base::limits::SLOTS;
 use crate::base::rng::Rng;
@@ -71,11 +72,13 @@ pub fn found(mut node: Cluster, founders: &[Founder]) -> Cluster {
     node
 }
 
-/// Starts a node from the nodes.conf of `node`. An error has the text of the file.
+/// Starts a node from the files of `node`. An error about nodes.conf has its text.
 pub fn restart(node: &Cluster) -> Result<Cluster, String> {
     let (text, settings) = (node.to_nodes_conf(), node.settings.clone());
     let loaded = Cluster::from_nodes_conf(text.as_bytes(), settings, Rng::seeded(1), START_MS);
-    let loaded = loaded.map_err(|error| format!("{error}\n{text}"))?;
+    let mut loaded = loaded.map_err(|error| format!("{error}\n{text}"))?;
+    let file = shared::read_file(&node.shared.to_file(node.me().id));
+    loaded.shared = Shared::restored(file.map_err(|error| error.to_string())?.1);
     if loaded.is_group_from_cluster_file() { Err(text) } else { Ok(loaded) }
 }
 
@@ -112,6 +115,13 @@ pub const MESSAGES: &[&str] = &[
     r#"{"no_export":{"id":"@","reason":"text"}}"#,
     r#"{"ask_libraries":{}}"#,
     r#"{"libraries":{"texts":[[[97],[98]]]}}"#,
+    r#"{"shared":{"ask_items":{"digest":7,"known":[7,8]}}}"#,
+    r#"{"shared":{"items":{"digest":7,"is_complete":true,"items":[
+        {"name":"autopilot/pause","version":{"epoch":#,"number":#},"value":{"set":"on"}},
+        {"name":"user/app","version":{"epoch":#,"number":#},"value":{"set":"text"}},
+        {"name":"text","version":{"epoch":#,"number":#},"value":"deleted"}]}}}"#,
+    r#"{"shared":{"ask_receipt":{"nonce":7,"digest":0,"written":{"epoch":#,"number":#}}}}"#,
+    r#"{"shared":{"receipt":{"nonce":7,"receipt":{"failed":"text"}}}}"#,
 ];
 
 /// The JSON of entries of the log, written like [`MESSAGES`].

@@ -90,6 +90,7 @@ impl Cluster {
             store: Store::default(),
             leaving: Leaving::default(),
             libraries: Default::default(),
+            shared: Default::default(),
             entries: Entries::default(),
             ownership: Default::default(),
             out: Outbox::default(),

@@ -310,6 +310,7 @@ impl Cluster {
         }
         self.leaders.forget_terms();
         self.store.reset(&mut self.out);
+        self.shared.reset();
         self.found_empty_shard(was_replica, env);
         // An operator may now bring back the data files of any shard.
         self.ownership.former_shards.clear();
@@ -322,6 +323,8 @@ impl Cluster {
 
     /// Sets the epochs to 0 and takes a new id (RESET HARD).
     pub fn reset_identity(&mut self) {
+        // The file of the shared items names its node.
+        self.shared.request_save();
         self.leaders.forget_epochs();
         self.peers.nodes.me_mut().voted_epoch = Epoch(0);
         let id = NodeId::random(&mut self.rng);
@@ -346,6 +349,7 @@ impl Cluster {
             self.reset_identity();
             self.leaders.note_epoch(epoch);
             self.store.reset(&mut self.out);
+            self.shared.reset();
             self.found_empty_shard(false, env);
             self.peers.note_left();
             self.out.actions.push(Action::DropData);

@@ -6,8 +6,8 @@ use crate::cluster::peers::Outgoing;
 use crate::cluster::wire::message::Message;
 use crate::cluster::wire::{Body, Extra, Header, MessageFlags};
 use crate::cluster::{
-    Action, Address, ChangeCount, Cluster, Env, LinkId, NodeFlags, NodeId, Notice, Sender, State,
-    Todo,
+    Action, Address, ChangeCount, Cluster, Electorate, Env, LinkId, NodeFlags, NodeId, Notice,
+    Sender, State, Todo,
 };
 
 impl Cluster {
@@ -33,6 +33,11 @@ impl Cluster {
         self.slots_cron(env);
         self.with_leaving(|leaving, cx| leaving.cron(env, cx));
         self.ask_for_libraries(env);
+        self.shared.cron(&mut self.peers, env.now_ms);
+        if self.routing.size() > 0 {
+            let electorate = Electorate::new(&self.peers.nodes, &self.routing, self.role.shard());
+            self.shared.compare_with_voters(&electorate, &self.peers.nodes);
+        }
         self.leaders.share_records(&mut self.rng, &mut self.peers);
         self.with_role(|role, cx| role.on_tick(env.now_ms, cx));
         if has_new_suspect || self.routing.state() == State::Fail {
@@ -89,6 +94,9 @@ impl Cluster {
         if self.out.todo.contains(Todo::UPDATE_STATE) {
             self.update_state(env.now_ms);
         }
+        if self.shared.is_due() {
+            self.shared.poll(&mut self.peers);
+        }
         if is_checked {
             self.check();
         }
@@ -117,7 +125,7 @@ impl Cluster {
     /// Whether the next turn must not wait for an event.
     #[inline]
     pub fn has_work(&self) -> bool {
-        self.out.todo.intersects(Todo::SHARD | Todo::SLOTS | Todo::ANNOUNCE)
+        self.out.todo.intersects(Todo::SHARD | Todo::SLOTS | Todo::ANNOUNCE) || self.shared.is_due()
     }
 
     /// A number that changes when requests that wait for this shard should try again.
@@ -134,6 +142,7 @@ impl Cluster {
             let outline = Outline {
                 header: self.header(),
                 map_digest: self.slot_states.map_digest(),
+                shared_digest: self.shared.digest(),
                 slots: self.routing.slots(),
                 gossip_percent: self.settings.gossip_percent,
             };

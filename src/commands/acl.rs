@@ -1,13 +1,16 @@
 //! The ACL command. The folder `acl` parses rules and makes decisions.
 
+use std::collections::BTreeSet;
+
 use crate::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
 use crate::base::rng;
+use crate::cluster::shared::Kind;
 use crate::config::OPEN_BUS;
 use crate::core::Core;
 use crate::dispatch::command::{CATEGORIES, Categories};
 use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, rights};
+use crate::dispatch::{Context, rights, sharing};
 use crate::resp::{Error, Reply};
 
 /// The number of entries that ACL LOG shows by default.
@@ -24,7 +27,21 @@ pub fn acl_setuser(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let rules: Vec<&[u8]> = ctx.args.iter_from(3).collect();
     let context = rights::rule_context(ctx.core, ctx.table);
-    let narrowed = ctx.core.acl.set_user(name, &rules, context).map_err(|error| match error {
+    if sharing::is_wanted(ctx) {
+        return sharing::run(ctx, |ctx, reply| {
+            let user = ctx.core.acl.changed_user(name, &rules, context).map_err(refusal)?;
+            reply.ok();
+            Ok([sharing::of_user(ctx.core, name, Some(&user))?].into())
+        });
+    }
+    let narrowed = ctx.core.acl.set_user(name, &rules, context).map_err(refusal)?;
+    ctx.core.users_changed(Some(ctx.client), narrowed.as_slice(), false);
+    ctx.client.reply.ok();
+    Ok(())
+}
+
+fn refusal(error: RulesError) -> Error {
+    match error {
         RulesError::OpenSelector(rule) => Error::err(format_args!(
             "Unmatched parenthesis in acl selector starting at '{}'.",
             String::from_utf8_lossy(&rule)
@@ -34,10 +51,7 @@ pub fn acl_setuser(ctx: &mut Context<'_>) -> Result<(), Error> {
             "Error in ACL SETUSER modifier '{}': {error}",
             String::from_utf8_lossy(&rule)
         )),
-    })?;
-    ctx.core.users_changed(Some(ctx.client), narrowed.as_slice(), false);
-    ctx.client.reply.ok();
-    Ok(())
+    }
 }
 
 /// ACL DELUSER username [username …]
@@ -45,10 +59,20 @@ pub fn acl_deluser(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.args.iter_from(2).any(|name| name == DEFAULT_USER) {
         return Err(Error::err("The 'default' user cannot be removed"));
     }
+    if sharing::is_wanted(ctx) {
+        return sharing::run(ctx, share_deletions);
+    }
     let deleted = ctx.args.iter_from(2).filter(|name| ctx.core.acl.delete_user(name)).count();
     ctx.core.users_changed(Some(ctx.client), &[], false);
     ctx.client.reply.int(deleted as i64);
     Ok(())
+}
+
+/// A user that this node lacks gets an item, too, because the files of other nodes may have it.
+fn share_deletions(ctx: &mut Context<'_>, reply: &mut Reply) -> Result<sharing::Values, Error> {
+    let names: BTreeSet<&[u8]> = ctx.args.iter_from(2).filter(|name| !has_blanks(name)).collect();
+    reply.int(names.iter().filter_map(|name| ctx.core.acl.by_name(name)).count() as i64);
+    names.into_iter().map(|name| sharing::of_user(ctx.core, name, None)).collect()
 }
 
 /// ACL GETUSER username
@@ -256,9 +280,13 @@ fn check_file(ctx: &Context<'_>) -> Result<(), Error> {
 pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
     let context = rights::rule_context(ctx.core, ctx.table);
-    let Core { acl, config, .. } = &mut *ctx.core;
+    let Core { acl, config, cluster, .. } = &mut *ctx.core;
+    let is_shared = |name: &[u8]| {
+        cluster.as_ref().is_some_and(|it| it.shared.items().overrides(&Kind::User.name(name).0))
+    };
     let was_open = acl.is_open();
-    let changed = acl.load(config, context).map_err(|errors| Error::err(errors.0))?;
+    let changed =
+        acl.load_except(config, context, is_shared).map_err(|errors| Error::err(errors.0))?;
     acl.warn_if_requirepass_is_overridden(config);
     if acl.is_open() && !was_open {
         log::warn!("WARNING ACL LOAD has opened the node: the default user needs no password now.");
@@ -328,7 +356,7 @@ const ACL_SUBCOMMANDS: &[Command] = &[
         .syntax("username...")
         .since("6.0.0", Group::Server)
         .complexity("O(N), N clients")
-        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, SHARES])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("acl|dryrun", -4, acl_dryrun)
         .summary("Returns whether a user may run a command, without running it.")
@@ -380,7 +408,7 @@ const ACL_SUBCOMMANDS: &[Command] = &[
         .syntax("username [rule...]")
         .since("6.0.0", Group::Server)
         .complexity("O(N), N rules in the request")
-        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, SHARES])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
     Command::new("acl|users", 2, acl_users)
         .summary("Lists the names of all users.")

@@ -8,6 +8,7 @@ mod info;
 mod keys;
 mod migration;
 mod scan;
+mod shared;
 pub(super) mod slot_stats;
 
 use admin::*;
@@ -18,6 +19,7 @@ use keys::*;
 use migration::*;
 pub(super) use scan::scan_one_server;
 use scan::*;
+use shared::*;
 
 use crate::clients::client::ClientFlags;
 use crate::cluster::{AdminError, Cluster, Env, NodeFlags};
@@ -251,6 +253,8 @@ const HELP: &[&str] = &[
     "    start, end, master and replicas IP addresses, ports and ids",
     "SHARDS",
     "    Return information about slot range mappings and the nodes associated with them.",
+    "SHARED (LIST|FORGET <name>)",
+    "    Show the users, directives and libraries of all nodes, or stop sharing one.",
     "LINKS",
     "    Return information about all network links between this node and its peers.",
     "    Output format is an array where each array element is a map containing attributes of a \
@@ -476,6 +480,12 @@ const CLUSTER_SUBCOMMANDS: &[Command] = &[
         .complexity("O(N) for N nodes")
         .flags(&[LOADING, STALE])
         .tips(&["nondeterministic_output"]),
+    Command::new("cluster|shared", -3, cluster_shared)
+        .summary("Shows the users, directives and libraries of all nodes, or stops sharing one.")
+        .syntax("<LIST | FORGET name:string>:action")
+        .since("7.2.0", Group::Cluster)
+        .complexity("O(N) for N items")
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, SHARES]),
     Command::new("cluster|slaves", 3, cluster_slaves)
         .summary("Describes the replicas of a primary, one per line.")
         .syntax("node-id")

@@ -4,10 +4,13 @@
 use crate::acl::{Acl, DEFAULT_USER};
 use crate::base::glob;
 use crate::base::text::strerror;
-use crate::config::{Caller, Change, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup};
+use crate::cluster::shared::{Kind, Text, Value};
+use crate::config::{
+    Caller, Change, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup, sharable,
+};
 use crate::core::{Core, Task};
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, rights};
+use crate::dispatch::{Context, rights, sharing};
 use crate::resp::Error;
 
 /// The index of the first pair of CONFIG SET, and of the first pattern of CONFIG GET.
@@ -39,8 +42,6 @@ fn is_maxmemory(name: &[u8]) -> bool {
 
 /// CONFIG SET parameter value [parameter value ...]
 pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
-    // New thresholds of the command logs apply to this command, too.
-    ctx.core.stats.renew_triggers();
     let words: Vec<&[u8]> = ctx.args.iter_from(FIRST).collect();
     if words.len() % 2 == 1 {
         return Err(Error::Syntax);
@@ -56,6 +57,9 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     let caller = Caller { loading: ctx.core.is_loading_any(), local: ctx.client.is_local() };
+    if sharing::is_wanted(ctx) {
+        return share(ctx, &pairs, caller);
+    }
     let change = ctx.core.config.set_many(&pairs, caller).map_err(refusal)?;
     if let Some(warning) = ctx.core.config.oom_score_adj_values.warning()
         && change.before().oom_score_adj_values != ctx.core.config.oom_score_adj_values
@@ -67,14 +71,28 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
         change.undo(&mut ctx.core.config);
         return Err(refusal(SetError::refused(pairs[0].0, OPEN_BUS)));
     }
+    ctx.core.directives_set(pairs.iter().map(|(name, _)| *name));
     reply_once_applied(ctx, change, sets_password);
-    // An unchanged value counts, too, because the shard may have kept a greater one.
-    if pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(b"min-replicas-to-ack"))
-        && let Some(cluster) = &mut ctx.core.cluster
-    {
-        cluster.with_role(|role, cx| role.allow_fewer_acks(cx));
-    }
     Ok(())
+}
+
+/// CONFIG SET for the whole cluster.
+fn share(ctx: &mut Context<'_>, pairs: &[(&[u8], &[u8])], caller: Caller) -> Result<(), Error> {
+    let is_local = |name| lookup(name).is_some() && sharable(name).is_none();
+    if let Some((name, _)) = pairs.iter().find(|(name, _)| is_local(name)) {
+        let words = "it belongs to one node, and other arguments to all nodes. Set it separately";
+        return Err(refusal(SetError::refused(name, words)));
+    }
+    sharing::run(ctx, |ctx, reply| {
+        let mut config = ctx.core.config.clone();
+        drop(config.set_many(pairs, caller).map_err(refusal)?);
+        reply.ok();
+        let directives = pairs.iter().filter_map(|(name, _)| sharable(name));
+        let values = directives.map(|it| {
+            (Kind::Directive.name(it.name.as_bytes()), Value::Set(Text(it.get(&config))))
+        });
+        Ok(values.collect())
+    })
 }
 
 /// Whether the node would refuse to start with the changed directives, because of its open bus.
@@ -118,8 +136,6 @@ fn refusal(error: SetError) -> Error {
 /// once to keep the order of replies. If an effect then fails, the node reverts the change and logs
 /// the failure.
 fn reply_once_applied(ctx: &mut Context<'_>, change: Change, sets_password: bool) {
-    ctx.core.configure_keyspace();
-    ctx.core.configure_cluster();
     let in_exec = !ctx.is_alone();
     let replies_now = change.reactions.is_empty() || in_exec;
     if replies_now {
@@ -214,7 +230,7 @@ const CONFIG_SUBCOMMANDS: &[Command] = &[
         .syntax("<parameter value>...")
         .since("2.0.0", Group::Server)
         .complexity("O(N) for N directives")
-        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE])
+        .flags(&[ADMIN, NOSCRIPT, LOADING, STALE, SHARES])
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
 ];
 

@@ -5,17 +5,21 @@ use super::strings::string_bytes_max;
 use crate::base::glob;
 use crate::base::numbers::parse_i64;
 use crate::clients::client::ClientFlags;
+use crate::cluster::shared::{Kind, Text, Value};
 use crate::core::value_limits;
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
 use crate::dispatch::one_server;
 use crate::dispatch::scripts::{self, Job};
+use crate::dispatch::sharing::{self, Values};
 use crate::rdb::WriteOptions;
 use crate::rdb::dump::{self, BadFooter};
 use crate::rdb::library::{self, Invalid};
 use crate::resp::Error;
 use crate::scripting::ScriptArgs;
-use crate::scripting::libraries::{Function, Libraries, Library, Policy};
+use crate::scripting::libraries::{Function, Libraries, Library, Policy, name_of};
+
+const NOT_FOUND: &str = "Library not found";
 
 /// FCALL function numkeys [key …] [arg …]
 fn fcall(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -55,17 +59,56 @@ fn run(
     scripts::run(ctx, job, |host, reply| libraries.call(function, given, host, reply))
 }
 
+fn with_libraries<T>(
+    ctx: &mut Context<'_>,
+    work: impl FnOnce(&mut Libraries) -> Result<T, String>,
+) -> Result<T, Error> {
+    let mut libraries = ctx.core.scripts.take_libraries().map_err(Error::err)?;
+    libraries.limit_memory(scripts::memory_limits(ctx));
+    let outcome = work(&mut libraries);
+    ctx.core.scripts.put_libraries(libraries);
+    outcome.map_err(Error::err)
+}
+
 fn change<T>(
     ctx: &mut Context<'_>,
     change: impl FnOnce(&mut Libraries) -> Result<T, String>,
 ) -> Result<T, Error> {
-    let mut libraries = ctx.core.scripts.take_libraries().map_err(Error::err)?;
-    libraries.limit_memory(scripts::memory_limits(ctx));
-    let outcome = change(&mut libraries);
-    ctx.core.scripts.put_libraries(libraries);
-    let changed = outcome.map_err(Error::err)?;
-    ctx.core.keyspace.dirty += 1;
+    let changed = with_libraries(ctx, change)?;
+    note_change(ctx);
     Ok(changed)
+}
+
+fn note_change(ctx: &mut Context<'_>) {
+    ctx.core.keyspace.dirty += 1;
+    if ctx.client.replays() {
+        ctx.core.doubt_libraries();
+    }
+}
+
+/// FUNCTION RESTORE for the whole cluster.
+fn share_all(ctx: &mut Context<'_>, texts: Vec<Vec<u8>>, policy: Policy) -> Result<(), Error> {
+    sharing::run(ctx, |ctx, reply| {
+        with_libraries(ctx, |it| it.try_out(|it| it.restore(&texts, policy, true)))?;
+        let mut values = Values::new();
+        if policy == Policy::Flush {
+            values.extend(known_names(ctx).map(|name| (Kind::Library.name(name), Value::Deleted)));
+        }
+        for text in texts {
+            let name = name_of(&text).map_err(Error::err)?;
+            values.insert(Kind::Library.name(&name), Value::Set(Text(text)));
+        }
+        reply.ok();
+        Ok(values)
+    })
+}
+
+/// The libraries of this node and of the shared items. A name may come twice.
+fn known_names<'c>(ctx: &'c Context<'_>) -> impl Iterator<Item = &'c [u8]> {
+    let own = ctx.core.scripts.libraries().into_iter().flat_map(Libraries::iter);
+    let items = ctx.core.cluster.iter().flat_map(|cluster| cluster.shared.items().in_force());
+    let shared = items.filter_map(|item| item.value.text().and(item.subject(Kind::Library)));
+    own.map(|(name, _)| name).chain(shared)
 }
 
 /// Whether the code of a library has a time limit. A library from another node or from the
@@ -92,6 +135,13 @@ fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_joined(ctx)?;
     let (text, replace) = (ctx.args.at(last), last > 2);
     let timed = is_timed(ctx);
+    if sharing::is_wanted(ctx) {
+        return sharing::run(ctx, |ctx, reply| {
+            let name = with_libraries(ctx, |it| it.try_out(|it| it.load(text, replace, timed)))?;
+            reply.bulk(&name);
+            Ok([(Kind::Library.name(&name), Value::Set(Text(text.to_vec())))].into())
+        });
+    }
     let name = change(ctx, |libraries| libraries.load(text, replace, timed))?;
     ctx.client.reply.bulk(&name);
     Ok(())
@@ -100,6 +150,15 @@ fn load(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FUNCTION DELETE library-name
 fn delete(ctx: &mut Context<'_>) -> Result<(), Error> {
     let name = ctx.args.at(2);
+    if sharing::is_wanted(ctx) {
+        return sharing::run(ctx, |ctx, reply| {
+            if known_names(ctx).all(|known| known != name) {
+                return Err(Error::err(NOT_FOUND));
+            }
+            reply.ok();
+            Ok([(Kind::Library.name(name), Value::Deleted)].into())
+        });
+    }
     let mut libraries = ctx.core.scripts.libraries().into_iter().flat_map(Libraries::iter);
     if ctx.client.is(ClientFlags::IMPORTER) && libraries.all(|(known, _)| known != name) {
         // Another source of slots has sent the same deletion.
@@ -108,7 +167,7 @@ fn delete(ctx: &mut Context<'_>) -> Result<(), Error> {
     drop(libraries);
     change(ctx, |libraries| match libraries.delete(name) {
         true => Ok(()),
-        false => Err("Library not found".into()),
+        false => Err(NOT_FOUND.into()),
     })?;
     ctx.client.reply.ok();
     Ok(())
@@ -125,8 +184,11 @@ fn flush(ctx: &mut Context<'_>) -> Result<(), Error> {
     if !known {
         return Err(Error::err("FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
+    if sharing::is_wanted(ctx) {
+        return share_all(ctx, Vec::new(), Policy::Flush);
+    }
     ctx.core.scripts.flush_libraries();
-    ctx.core.keyspace.dirty += 1;
+    note_change(ctx);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -174,6 +236,9 @@ fn restore(ctx: &mut Context<'_>) -> Result<(), Error> {
             Invalid::Text => "Failed loading library code",
         })
     })?;
+    if sharing::is_wanted(ctx) {
+        return share_all(ctx, texts, policy);
+    }
     let timed = is_timed(ctx);
     change(ctx, |libraries| libraries.restore(&texts, policy, timed))?;
     if dump::is_of_one_family(ctx.args.at(2)) {
@@ -338,7 +403,7 @@ const FUNCTION: &[Command] = &[
         .syntax("library-name")
         .since("7.0.0", Group::Scripting)
         .complexity("O(1)")
-        .flags(&[WRITE, NOSCRIPT])
+        .flags(&[WRITE, NOSCRIPT, SHARES])
         .categories(&[SCRIPTING])
         .tips(EVERYWHERE),
     Command::new("function|dump", 2, dump_all)
@@ -353,7 +418,7 @@ const FUNCTION: &[Command] = &[
         .syntax("[ASYNC | SYNC]:flush-type")
         .since("7.0.0", Group::Scripting)
         .complexity("O(N) for N functions")
-        .flags(&[WRITE, NOSCRIPT])
+        .flags(&[WRITE, NOSCRIPT, SHARES])
         .categories(&[SCRIPTING])
         .tips(EVERYWHERE),
     Command::new("function|help", 2, help)
@@ -384,7 +449,7 @@ const FUNCTION: &[Command] = &[
         .syntax("[REPLACE] function-code")
         .since("7.0.0", Group::Scripting)
         .complexity("O(1), plus the run time of the library's code")
-        .flags(&[WRITE, DENYOOM, NOSCRIPT])
+        .flags(&[WRITE, DENYOOM, NOSCRIPT, SHARES])
         .categories(&[SCRIPTING])
         .tips(EVERYWHERE),
     Command::new("function|restore", -3, restore)
@@ -392,7 +457,7 @@ const FUNCTION: &[Command] = &[
         .syntax("serialized-value [FLUSH | APPEND | REPLACE]:policy")
         .since("7.0.0", Group::Scripting)
         .complexity("O(N) for N functions of the payload")
-        .flags(&[WRITE, DENYOOM, NOSCRIPT])
+        .flags(&[WRITE, DENYOOM, NOSCRIPT, SHARES])
         .categories(&[SCRIPTING])
         .tips(EVERYWHERE),
     Command::new("function|stats", 2, stats)

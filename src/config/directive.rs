@@ -30,6 +30,9 @@ bitflags::bitflags! {
         const WITHOUT_EFFECT = 1 << 8;
         /// CONFIG GET shows the alias only for its exact name, not for patterns.
         const HIDDEN_ALIAS = 1 << 9;
+        /// CONFIG SET on the standalone port changes all nodes. Never for a path, an address, TLS
+        /// or a secret, nor for a directive whose action concerns the process or can fail.
+        const SHARABLE = 1 << 10;
     }
 }
 
@@ -162,6 +165,10 @@ impl<R: Copy> Row<R> {
 
     pub(crate) const fn immutable(self) -> Self {
         self.flags(Flags::IMMUTABLE)
+    }
+
+    pub(crate) const fn sharable(self) -> Self {
+        self.flags(Flags::SHARABLE)
     }
 
     pub(crate) const fn hidden(self) -> Self {

@@ -104,9 +104,9 @@ directives! {
     max_new_tls_connections_per_cycle: u32 = 1000 =>
         row("max-new-tls-connections-per-cycle", plain(1, 1000));
     /// Seconds without requests until a client is closed. 0 means never.
-    timeout: u32 = 0 => row("timeout", plain(0, INT_MAX));
+    timeout: u32 = 0 => row("timeout", plain(0, INT_MAX)).sharable();
     /// Seconds between TCP keepalive probes. 0 disables them.
-    tcp_keepalive: u32 = 300 => row("tcp-keepalive", plain(0, INT_MAX));
+    tcp_keepalive: u32 = 300 => row("tcp-keepalive", plain(0, INT_MAX)).sharable();
     /// Mark of sockets for routing rules. 0 means no mark.
     socket_mark_id: u32 = 0 => row("socket-mark-id", plain(0, UINT_MAX)).immutable();
 
@@ -236,11 +236,11 @@ directives! {
         SavePoint { seconds: 3600, changes: 1 },
         SavePoint { seconds: 300, changes: 100 },
         SavePoint { seconds: 60, changes: 10_000 },
-    ] => row("save", ()).words();
+    ] => row("save", ()).words().sharable();
     /// Whether writes are refused after a snapshot failed.
-    stop_writes_on_bgsave_error: bool = true => row("stop-writes-on-bgsave-error", ());
+    stop_writes_on_bgsave_error: bool = true => row("stop-writes-on-bgsave-error", ()).sharable();
     /// Whether strings in snapshots are compressed.
-    rdbcompression: bool = true => row("rdbcompression", ());
+    rdbcompression: bool = true => row("rdbcompression", ()).sharable();
     /// Whether snapshots end with a checksum.
     rdbchecksum: bool = true => row("rdbchecksum", ()).immutable();
     /// Whether snapshots and payloads of versions that are not known yet are tried.
@@ -253,7 +253,7 @@ directives! {
     skip_unsupported_keys: bool = false => row("skip-unsupported-keys", ());
     /// Where a small set with a duplicate member is refused.
     sanitize_dump_payload: SanitizeDumpPayload = SanitizeDumpPayload::No =>
-        row("sanitize-dump-payload", ()).flags(Flags::DEBUG);
+        row("sanitize-dump-payload", ()).flags(Flags::DEBUG).sharable();
     /// File name of the snapshot.
     dbfilename: Vec<u8> = b"dump.rdb".to_vec() =>
         row("dbfilename", Text::checked(checks::dbfilename)).flags(Flags::PROTECTED);
@@ -326,24 +326,24 @@ directives! {
     /// directive.
     repl_rdb_version: u32 = 11 => row("repl-rdb-version", plain(10, 11));
     /// Seconds without data until a replication link is closed.
-    repl_timeout: u32 = 60 => row("repl-timeout", plain(1, INT_MAX));
+    repl_timeout: u32 = 60 => row("repl-timeout", plain(1, INT_MAX)).sharable();
     /// Whether the kernel may delay small packets to replicas to combine them.
     repl_disable_tcp_nodelay: bool = false => row("repl-disable-tcp-nodelay", ());
     /// Size of the replication backlog in bytes.
     repl_backlog_size: u64 = 1 << 20 =>
-        row("repl-backlog-size", memory(1, LONG_MAX)).apply(Apply::ReplBacklogSize);
+        row("repl-backlog-size", memory(1, LONG_MAX)).apply(Apply::ReplBacklogSize).sharable();
     /// Seconds without replicas until the backlog is freed. 0 means never.
-    repl_backlog_ttl: u64 = 3600 => row("repl-backlog-ttl", plain(0, LONG_MAX));
+    repl_backlog_ttl: u64 = 3600 => row("repl-backlog-ttl", plain(0, LONG_MAX)).sharable();
     /// Writes need this many replicas with a small lag. 0 disables the check.
     min_replicas_to_write: u32 = 0 => row("min-replicas-to-write", plain(0, INT_MAX))
-        .alias("min-slaves-to-write").apply(Apply::GoodReplicas);
+        .alias("min-slaves-to-write").apply(Apply::GoodReplicas).sharable();
     /// Maximum lag of a healthy replica in seconds. 0 disables the check.
     min_replicas_max_lag: u32 = 10 => row("min-replicas-max-lag", plain(0, INT_MAX))
-        .alias("min-slaves-max-lag").apply(Apply::GoodReplicas);
+        .alias("min-slaves-max-lag").apply(Apply::GoodReplicas).sharable();
     /// The reply to a write waits until this many replicas have the change. Replies to reads of the
     /// changed data wait, too. 0 disables the wait. `majority` follows the number of members.
     min_replicas_to_ack: Acks = Acks::fixed(0) =>
-        row("min-replicas-to-ack", plain(0, INT_MAX)).apply(Apply::GoodReplicas);
+        row("min-replicas-to-ack", plain(0, INT_MAX)).apply(Apply::GoodReplicas).sharable();
     /// Whether a primary neither expires nor evicts keys, because a tool copies another server to
     /// it.
     import_mode: bool = false => row("import-mode", ()).flags(Flags::DEBUG);
@@ -360,46 +360,49 @@ directives! {
         row("requirepass-old", ()).flags(Flags::SENSITIVE).hidden();
     /// Channels that a new user may use.
     acl_pubsub_default: AclPubsubDefault = AclPubsubDefault::Resetchannels =>
-        row("acl-pubsub-default", ());
+        row("acl-pubsub-default", ()).sharable();
     /// Maximum number of entries in ACL LOG.
-    acllog_max_len: usize = 128 => row("acllog-max-len", plain(0, LONG_MAX));
+    acllog_max_len: usize = 128 => row("acllog-max-len", plain(0, LONG_MAX)).sharable();
 
     /// Maximum number of connected clients.
     maxclients: u32 = 10_000 => row("maxclients", plain(1, UINT_MAX)).apply(Apply::MaxClients);
     /// Maximum memory, in bytes or as a percentage. 0 means no limit.
-    maxmemory: MaxMemory = MaxMemory::Bytes(0) => row("maxmemory", ()).apply(Apply::MaxMemory);
+    maxmemory: MaxMemory = MaxMemory::Bytes(0) =>
+        row("maxmemory", ()).apply(Apply::MaxMemory).sharable();
     /// Maximum memory of all clients in bytes. A negative number is a percentage of maxmemory. 0
     /// means no limit.
     maxmemory_clients: i64 = 0 =>
         row("maxmemory-clients", Range::memory_or_percent(100, LONG_MAX))
-            .apply(Apply::MaxMemoryClients);
+            .apply(Apply::MaxMemoryClients).sharable();
     /// Which keys are evicted when the memory is full.
     maxmemory_policy: MaxmemoryPolicy = MaxmemoryPolicy::Noeviction =>
-        row("maxmemory-policy", ());
+        row("maxmemory-policy", ()).sharable();
     /// Number of keys to compare for each eviction.
-    maxmemory_samples: u32 = 5 => row("maxmemory-samples", plain(1, INT_MAX));
+    maxmemory_samples: u32 = 5 => row("maxmemory-samples", plain(1, INT_MAX)).sharable();
     /// How long one round of eviction may take, from 0 to 100.
-    maxmemory_eviction_tenacity: u32 = 10 => row("maxmemory-eviction-tenacity", plain(0, 100));
+    maxmemory_eviction_tenacity: u32 = 10 =>
+        row("maxmemory-eviction-tenacity", plain(0, 100)).sharable();
     /// The higher the factor, the slower the access counter of an LFU policy grows.
-    lfu_log_factor: u32 = 10 => row("lfu-log-factor", plain(0, INT_MAX));
+    lfu_log_factor: u32 = 10 => row("lfu-log-factor", plain(0, INT_MAX)).sharable();
     /// Minutes without access until the LFU counter decreases by one.
-    lfu_decay_time: u32 = 1 => row("lfu-decay-time", plain(0, INT_MAX));
+    lfu_decay_time: u32 = 1 => row("lfu-decay-time", plain(0, INT_MAX)).sharable();
     /// How much time the search for expired keys may take, from 1 to 10.
-    active_expire_effort: u32 = 1 => row("active-expire-effort", plain(1, 10));
+    active_expire_effort: u32 = 1 => row("active-expire-effort", plain(1, 10)).sharable();
     /// Whether evicted keys are freed in the background.
     lazyfree_lazy_eviction: bool = false =>
-        row("lazyfree-lazy-eviction", ()).flags(Flags::DEBUG);
+        row("lazyfree-lazy-eviction", ()).flags(Flags::DEBUG).sharable();
     /// Whether expired keys are freed in the background.
-    lazyfree_lazy_expire: bool = false => row("lazyfree-lazy-expire", ()).flags(Flags::DEBUG);
+    lazyfree_lazy_expire: bool = false =>
+        row("lazyfree-lazy-expire", ()).flags(Flags::DEBUG).sharable();
     /// Whether replaced values are freed in the background.
     lazyfree_lazy_server_del: bool = false =>
-        row("lazyfree-lazy-server-del", ()).flags(Flags::DEBUG);
+        row("lazyfree-lazy-server-del", ()).flags(Flags::DEBUG).sharable();
     /// Whether DEL frees values in the background, like UNLINK.
     lazyfree_lazy_user_del: bool = false =>
-        row("lazyfree-lazy-user-del", ()).flags(Flags::DEBUG);
+        row("lazyfree-lazy-user-del", ()).flags(Flags::DEBUG).sharable();
     /// Whether FLUSHALL and FLUSHDB are ASYNC by default.
     lazyfree_lazy_user_flush: bool = false =>
-        row("lazyfree-lazy-user-flush", ()).flags(Flags::DEBUG);
+        row("lazyfree-lazy-user-flush", ()).flags(Flags::DEBUG).sharable();
     /// Whether a replica frees its old data in the background before it loads new data.
     replica_lazy_flush: bool = false => row("replica-lazy-flush", ()).alias("slave-lazy-flush");
 
@@ -435,15 +438,15 @@ directives! {
     appenddirname: Vec<u8> = b"appendonlydir".to_vec() =>
         row("appenddirname", Text::checked(checks::appenddirname)).immutable();
     /// When the append-only file is synced to disk.
-    appendfsync: AppendFsync = AppendFsync::Everysec => row("appendfsync", ());
+    appendfsync: AppendFsync = AppendFsync::Everysec => row("appendfsync", ()).sharable();
     /// Whether to skip syncs of the append-only file during a save or a rewrite.
     no_appendfsync_on_rewrite: bool = false => row("no-appendfsync-on-rewrite", ());
     /// Growth in percent after which the append-only file is rewritten. 0 means never.
     auto_aof_rewrite_percentage: u32 = 100 =>
-        row("auto-aof-rewrite-percentage", plain(0, INT_MAX));
+        row("auto-aof-rewrite-percentage", plain(0, INT_MAX)).sharable();
     /// An append-only file smaller than this number of bytes is not rewritten.
     auto_aof_rewrite_min_size: u64 = 64 << 20 =>
-        row("auto-aof-rewrite-min-size", memory(0, LONG_MAX));
+        row("auto-aof-rewrite-min-size", memory(0, LONG_MAX)).sharable();
     /// Whether an append-only file with an incomplete last command is loaded.
     aof_load_truncated: bool = true => row("aof-load-truncated", ());
     /// A damaged end of the append-only file is cut off if it has at most this many bytes.
@@ -469,7 +472,7 @@ directives! {
         row("shutdown-on-sigterm", ()).words();
     /// Milliseconds until other clients get BUSY errors because of a running script. 0 means never.
     busy_reply_threshold: u64 = 5000 =>
-        row("busy-reply-threshold", plain(0, LONG_MAX)).alias("lua-time-limit");
+        row("busy-reply-threshold", plain(0, LONG_MAX)).alias("lua-time-limit").sharable();
 
     /// Whether this node is part of a cluster.
     cluster_enabled: bool = false => row("cluster-enabled", ()).immutable();
@@ -481,11 +484,12 @@ directives! {
     cluster_bootstrap_nodes: u32 = 0 =>
         row("cluster-bootstrap-nodes", plain(0, FOUNDERS_MAX as i128));
     /// The replicas that each shard gets from `cluster-seeds`.
-    cluster_replicas_per_shard: u32 = 1 => row("cluster-replicas-per-shard", plain(0, 100));
+    cluster_replicas_per_shard: u32 = 1 =>
+        row("cluster-replicas-per-shard", plain(0, 100)).sharable();
     /// Whether slots move whenever the memory or the load of the shards is uneven.
-    cluster_auto_balance: bool = false => row("cluster-auto-balance", ());
+    cluster_auto_balance: bool = false => row("cluster-auto-balance", ()).sharable();
     /// Whether the slots of a shard that has lost all its data go on without their keys.
-    cluster_replace_lost_shards: bool = false => row("cluster-replace-lost-shards", ());
+    cluster_replace_lost_shards: bool = false => row("cluster-replace-lost-shards", ()).sharable();
     /// TCP port on which a cluster or a group looks like one standalone server. 0 disables it.
     standalone_port: u16 = 0 => row("standalone-port", plain(0, 65535)).immutable().hidden();
     /// The same with TLS.
@@ -535,7 +539,7 @@ directives! {
         row("cluster-slot-migration-log-max-len", plain(0, LONG_MAX));
     /// Bytes per second for all atomic slot migrations from this node. 0 means no limit.
     cluster_slot_migration_max_bandwidth: u64 = 0 =>
-        row("cluster-slot-migration-max-bandwidth", memory(0, LONG_MAX));
+        row("cluster-slot-migration-max-bandwidth", memory(0, LONG_MAX)).sharable();
     /// A heartbeat has gossip about this percentage of all nodes.
     cluster_message_gossip_perc: u32 = 10 =>
         row("cluster-message-gossip-perc", plain(1, 100)).hidden();
@@ -556,15 +560,17 @@ directives! {
     /// Whether replicas may move to other primaries, and primaries without slots become replicas.
     cluster_allow_replica_migration: bool = true => row("cluster-allow-replica-migration", ());
     /// Whether the cluster is down if one slot is not served.
-    cluster_require_full_coverage: bool = true => row("cluster-require-full-coverage", ());
+    cluster_require_full_coverage: bool = true =>
+        row("cluster-require-full-coverage", ()).sharable();
     /// Whether this replica never starts a failover.
     cluster_replica_no_failover: bool = false => row("cluster-replica-no-failover", ())
         .alias("cluster-slave-no-failover").apply(Apply::ClusterFlags);
     /// Whether reads are answered while the cluster is down.
-    cluster_allow_reads_when_down: bool = false => row("cluster-allow-reads-when-down", ());
+    cluster_allow_reads_when_down: bool = false =>
+        row("cluster-allow-reads-when-down", ()).sharable();
     /// Whether sharded channels work while the cluster is down.
     cluster_allow_pubsubshard_when_down: bool = true =>
-        row("cluster-allow-pubsubshard-when-down", ());
+        row("cluster-allow-pubsubshard-when-down", ()).sharable();
     /// Maximum number of bytes queued for another node. If there are more, the link is closed. 0
     /// means no limit.
     cluster_link_sendbuf_limit: u64 = 0 =>
@@ -629,86 +635,100 @@ directives! {
     /// numbers disable the slow log.
     slowlog_log_slower_than: i64 = 10_000 =>
         row("slowlog-log-slower-than", plain(-1, LONG_MAX))
-            .alias("commandlog-execution-slower-than");
+            .alias("commandlog-execution-slower-than").sharable();
     /// Maximum number of entries in the slow log.
     slowlog_max_len: usize = 128 =>
-        row("slowlog-max-len", plain(0, LONG_MAX)).alias("commandlog-slow-execution-max-len");
+        row("slowlog-max-len", plain(0, LONG_MAX)).alias("commandlog-slow-execution-max-len")
+            .sharable();
     /// Requests of at least this number of bytes are logged. -1 disables this log.
     commandlog_request_larger_than: i64 = 1 << 20 =>
-        row("commandlog-request-larger-than", plain(-1, LONG_MAX));
+        row("commandlog-request-larger-than", plain(-1, LONG_MAX)).sharable();
     /// Maximum number of entries in the log of large requests.
     commandlog_large_request_max_len: usize = 128 =>
-        row("commandlog-large-request-max-len", plain(0, LONG_MAX));
+        row("commandlog-large-request-max-len", plain(0, LONG_MAX)).sharable();
     /// Commands with a reply of at least this number of bytes are logged. -1 disables this log.
     commandlog_reply_larger_than: i64 = 1 << 20 =>
-        row("commandlog-reply-larger-than", plain(-1, LONG_MAX));
+        row("commandlog-reply-larger-than", plain(-1, LONG_MAX)).sharable();
     /// Maximum number of entries in the log of large replies.
     commandlog_large_reply_max_len: usize = 128 =>
-        row("commandlog-large-reply-max-len", plain(0, LONG_MAX));
+        row("commandlog-large-reply-max-len", plain(0, LONG_MAX)).sharable();
     /// Maximum number of arguments in an entry of a command log.
-    slowlog_entry_max_argc: usize = 32 => row("slowlog-entry-max-argc", plain(2, INT_MAX));
+    slowlog_entry_max_argc: usize = 32 =>
+        row("slowlog-entry-max-argc", plain(2, INT_MAX)).sharable();
     /// Maximum number of bytes of an argument in an entry of a command log.
     slowlog_entry_max_string_len: usize = 128 =>
-        row("slowlog-entry-max-string-len", memory(1, LONG_MAX));
+        row("slowlog-entry-max-string-len", memory(1, LONG_MAX)).sharable();
     /// The figures that CLUSTER SLOT-STATS has besides the number of keys.
     cluster_slot_stats_enabled: SlotMetrics = SlotMetrics::empty() =>
         row("cluster-slot-stats-enabled", ()).words();
     /// The latency monitor records events that take at least this number of milliseconds. 0
     /// disables the latency monitor.
     latency_monitor_threshold: u64 = 0 =>
-        row("latency-monitor-threshold", plain(0, LONG_MAX));
+        row("latency-monitor-threshold", plain(0, LONG_MAX)).sharable();
     /// Whether the node records a latency histogram for each command.
-    latency_tracking: bool = true => row("latency-tracking", ());
+    latency_tracking: bool = true => row("latency-tracking", ()).sharable();
     /// Percentiles of the latency histograms that INFO shows.
     latency_tracking_info_percentiles: Percentiles = Percentiles(vec![50.0, 99.0, 99.9]) =>
-        row("latency-tracking-info-percentiles", ()).words();
+        row("latency-tracking-info-percentiles", ()).words().sharable();
     /// Which keyspace events are published, and to which channels.
     notify_keyspace_events: EventClass = EventClass::empty() =>
-        row("notify-keyspace-events", ());
+        row("notify-keyspace-events", ()).sharable();
     /// Maximum number of keys that are remembered for client-side caching. 0 means no limit.
     tracking_table_max_keys: usize = 1_000_000 =>
-        row("tracking-table-max-keys", plain(0, LONG_MAX));
+        row("tracking-table-max-keys", plain(0, LONG_MAX)).sharable();
 
     /// Maximum number of fields in a hash that is a listpack.
     hash_max_listpack_entries: usize = 512 =>
-        row("hash-max-listpack-entries", plain(0, LONG_MAX)).alias("hash-max-ziplist-entries");
+        row("hash-max-listpack-entries", plain(0, LONG_MAX)).alias("hash-max-ziplist-entries")
+            .sharable();
     /// Maximum length of a field or value in a hash that is a listpack, in bytes.
     hash_max_listpack_value: usize = 64 =>
-        row("hash-max-listpack-value", memory(0, LONG_MAX)).alias("hash-max-ziplist-value");
+        row("hash-max-listpack-value", memory(0, LONG_MAX)).alias("hash-max-ziplist-value")
+            .sharable();
     /// Maximum number of elements in a node of a list. Negative numbers limit its bytes (-1 is 4
     /// kB, -5 is 64 kB).
     list_max_listpack_size: i32 = -2 =>
-        row("list-max-listpack-size", plain(INT_MIN, INT_MAX)).alias("list-max-ziplist-size");
+        row("list-max-listpack-size", plain(INT_MIN, INT_MAX)).alias("list-max-ziplist-size")
+            .sharable();
     /// Number of nodes at each end of a list that are not compressed. 0 disables compression.
     list_compress_depth: u32 = 0 =>
-        row("list-compress-depth", plain(0, INT_MAX)).flags(Flags::DEBUG);
+        row("list-compress-depth", plain(0, INT_MAX)).flags(Flags::DEBUG).sharable();
     /// Maximum number of integers in a set that is an intset.
-    set_max_intset_entries: usize = 512 => row("set-max-intset-entries", plain(0, LONG_MAX));
+    set_max_intset_entries: usize = 512 =>
+        row("set-max-intset-entries", plain(0, LONG_MAX)).sharable();
     /// Maximum number of members in a set that is a listpack.
-    set_max_listpack_entries: usize = 128 => row("set-max-listpack-entries", plain(0, LONG_MAX));
+    set_max_listpack_entries: usize = 128 =>
+        row("set-max-listpack-entries", plain(0, LONG_MAX)).sharable();
     /// Maximum length of a member in a set that is a listpack, in bytes.
-    set_max_listpack_value: usize = 64 => row("set-max-listpack-value", plain(0, LONG_MAX));
+    set_max_listpack_value: usize = 64 =>
+        row("set-max-listpack-value", plain(0, LONG_MAX)).sharable();
     /// Maximum number of members in a sorted set that is a listpack.
     zset_max_listpack_entries: usize = 128 =>
-        row("zset-max-listpack-entries", plain(0, LONG_MAX)).alias("zset-max-ziplist-entries");
+        row("zset-max-listpack-entries", plain(0, LONG_MAX)).alias("zset-max-ziplist-entries")
+            .sharable();
     /// Maximum length of a member in a sorted set that is a listpack, in bytes.
     zset_max_listpack_value: usize = 64 =>
-        row("zset-max-listpack-value", memory(0, LONG_MAX)).alias("zset-max-ziplist-value");
+        row("zset-max-listpack-value", memory(0, LONG_MAX)).alias("zset-max-ziplist-value")
+            .sharable();
     /// Maximum size of a sparse HyperLogLog in bytes.
-    hll_sparse_max_bytes: usize = 3000 => row("hll-sparse-max-bytes", memory(0, LONG_MAX));
+    hll_sparse_max_bytes: usize = 3000 =>
+        row("hll-sparse-max-bytes", memory(0, LONG_MAX)).sharable();
     /// Maximum size of a stream's node in bytes. 0 means no limit.
-    stream_node_max_bytes: usize = 4096 => row("stream-node-max-bytes", memory(0, LONG_MAX));
+    stream_node_max_bytes: usize = 4096 =>
+        row("stream-node-max-bytes", memory(0, LONG_MAX)).sharable();
     /// Maximum number of entries in a stream's node. 0 means no limit.
-    stream_node_max_entries: usize = 100 => row("stream-node-max-entries", plain(0, LONG_MAX));
+    stream_node_max_entries: usize = 100 =>
+        row("stream-node-max-entries", plain(0, LONG_MAX)).sharable();
     /// Limits for the replies that a client has not read yet.
     client_output_buffer_limit: OutputLimits = OutputLimits::default() =>
-        row("client-output-buffer-limit", ()).words();
+        row("client-output-buffer-limit", ()).words().sharable();
     /// Maximum number of bytes in a client's unprocessed requests.
     client_query_buffer_limit: usize = 1 << 30 =>
-        row("client-query-buffer-limit", memory(MIB, LONG_MAX)).flags(Flags::DEBUG);
+        row("client-query-buffer-limit", memory(MIB, LONG_MAX)).flags(Flags::DEBUG).sharable();
     /// Maximum length of an argument and of a string, in bytes.
     proto_max_bulk_len: usize = 512 << 20 =>
-        row("proto-max-bulk-len", memory(BULK_BYTES_MAX_MIN as i128, LONG_MAX)).flags(Flags::DEBUG);
+        row("proto-max-bulk-len", memory(BULK_BYTES_MAX_MIN as i128, LONG_MAX)).flags(Flags::DEBUG)
+            .sharable();
     /// How often the cron tasks run each second, from 1 to 500.
     hz: u32 = 10 => row("hz", plain(0, INT_MAX)).apply(Apply::Hz);
     /// Whether the cron tasks run more often when there are many clients.

@@ -78,6 +78,11 @@ pub fn lookup(name: &[u8]) -> Option<Found> {
     })
 }
 
+/// The directive with this name, if it may be a shared item.
+pub fn sharable(name: &[u8]) -> Option<&'static Directive> {
+    lookup(name).map(|found| found.directive).filter(|it| it.flags.contains(Flags::SHARABLE))
+}
+
 impl Config {
     /// Listens on this TCP port. 0 chooses any free port. (The directive `port 0` disables TCP
     /// instead.)

@@ -687,3 +687,15 @@ fn flags_that_other_modules_rely_on() {
         assert!(!flags(name).contains(Flags::IMMUTABLE), "{name}");
     }
 }
+
+#[test]
+fn a_sharable_directive_is_harmless_and_takes_its_own_text() {
+    let unfit = Flags::IMMUTABLE | Flags::SENSITIVE | Flags::PROTECTED | Flags::DENY_LOADING;
+    let mut config = Config::default();
+    for directive in DIRECTIVES.iter().filter(|it| it.flags.contains(Flags::SHARABLE)) {
+        let (name, text) = (directive.name, directive.get(&config));
+        assert!(!directive.flags.intersects(unfit), "{name}");
+        assert!(directive.apply.is_none_or(|it| it.failure() == "unknown error"), "{name}");
+        assert!(config.set_many(&[(name.as_bytes(), &text)], Caller::default()).is_ok(), "{name}");
+    }
+}

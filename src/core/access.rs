@@ -1,7 +1,7 @@
 //! Connects the users with the cluster bus: the bus should be as closed as the client port.
 
 use super::Core;
-use crate::acl::{DEFAULT_USER, hash_of_password};
+use crate::acl::{DEFAULT_USER, User, hash_of_password};
 use crate::cluster::Signing;
 use crate::io::net::Address;
 
@@ -32,5 +32,6 @@ impl Core {
             );
         }
         cluster.peers.signing = Signing::new(own, demanded);
+        cluster.shared.set_exposed(config.has_open_bus() && self.acl.iter().any(User::is_guarded));
     }
 }

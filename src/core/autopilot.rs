@@ -19,7 +19,7 @@ const ARRIVAL_MS: u64 = 10 * 60 * 1000;
 
 /// The directives that should be equal on all nodes, because they decide what clients see or what a
 /// failure loses. Their values travel in reports, so none may be a secret.
-const SHARED_DIRECTIVES: [&str; 14] = [
+const COMPARED_DIRECTIVES: [&str; 14] = [
     "appendfsync",
     "appendonly",
     "cluster-allow-reads-when-down",
@@ -121,7 +121,7 @@ impl Core {
         let checks = [
             (Symptom::AofFails, self.aof.error().is_some() || rewrite_fails),
             (Symptom::SnapshotFails, self.snapshots.figures().has_failed),
-            (Symptom::NodesConfFails, cluster.store.has_failed()),
+            (Symptom::NodesConfFails, cluster.store.has_failed() || cluster.shared.has_failed()),
             (Symptom::Unlinked, has_primary && self.replication.lacks_primary()),
             (Symptom::FewReplicas, cluster.has_slots() && self.quorum().write_error().is_some()),
             (Symptom::Loading, cluster.has_slots() && self.is_loading()),
@@ -135,7 +135,7 @@ impl Core {
     /// What the planner compares between the nodes.
     fn setup(&mut self) -> Setup {
         let mut setup = Setup::default();
-        for name in SHARED_DIRECTIVES {
+        for name in COMPARED_DIRECTIVES {
             let value = self.config.get(name).expect("the directive exists");
             setup.add(name, value.escape_ascii());
         }

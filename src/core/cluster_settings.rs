@@ -161,6 +161,20 @@ impl Core {
         self.configure_signing();
     }
 
+    /// Call this after an operator has set these directives, before their reactions.
+    pub fn directives_set<'a>(&mut self, names: impl IntoIterator<Item = &'a [u8]>) {
+        // New thresholds of the command logs apply to the running command, too.
+        self.stats.renew_triggers();
+        self.configure_keyspace();
+        self.configure_cluster();
+        // An unchanged value counts, too, because the shard may have kept a greater one.
+        if names.into_iter().any(|name| name.eq_ignore_ascii_case(b"min-replicas-to-ack"))
+            && let Some(cluster) = &mut self.cluster
+        {
+            cluster.with_role(|role, cx| role.allow_fewer_acks(cx));
+        }
+    }
+
     /// Returns the state of this node's copy of the data, for the cluster.
     pub fn copied(&self) -> Copied {
         self.replication.copy_state(&self.log, self.is_loading(), self.now.ms())

@@ -87,12 +87,45 @@ impl Core {
         if libraries::texts_of(&self.scripts) != before {
             self.keyspace.dirty += 1;
             self.durability.note_own_change();
+            self.doubt_libraries();
         }
         if self.cluster.as_mut().is_some_and(|cluster| {
             cluster.libraries.note_libraries_copied(&cluster.peers.nodes, &cluster.routing)
         }) {
             self.migration.libraries = Default::default();
         }
+    }
+
+    /// Call this when another node has changed the libraries. That node may lack shared items.
+    pub fn doubt_libraries(&mut self) {
+        if let Some(cluster) = &mut self.cluster {
+            cluster.shared.has_checked_libraries = false;
+        }
+    }
+
+    /// Makes the libraries agree with the shared items, if this is a primary that may write now.
+    pub fn load_shared_libraries(&mut self) {
+        if self.is_replica() || self.is_loading() || self.log.is_copy() {
+            return self.doubt_libraries();
+        }
+        let is_paused = self.clients.pause().mode().is_some();
+        let is_due = self.cluster_and_env().is_some_and(|(it, env)| {
+            !it.shared.has_checked_libraries
+                && it.may_move_slots(env)
+                && !it.shared.is_behind(it.nodes())
+        });
+        if is_paused || !is_due {
+            return;
+        }
+        self.run_own_unit("command", None, |core| {
+            if let Some(cluster) = &mut core.cluster
+                && libraries::follow_items(&mut cluster.shared, &mut core.scripts, &mut core.log)
+            {
+                core.keyspace.dirty += 1;
+                core.durability.note_own_change();
+                core.replication.request_acks();
+            }
+        });
     }
 
     /// Ends the import whose source is `client`.

@@ -34,14 +34,15 @@ use super::command::Flags;
 use super::context::CallEnv;
 use super::execute::{self, Request, RunStats};
 use super::gates::{Admission, admit};
-use super::measure;
 use super::one_server::{Refused, pass_on};
 use super::registry::{Registered, Table};
+use super::{measure, sharing};
 use crate::aof::Status;
 use crate::base::long_double::LongDouble;
 use crate::base::numbers;
 use crate::clients::client::{Acks, Awaited, Blocked, ClientFlags, Deadline, KeptCommand};
 use crate::clients::{Client, ClientId};
+use crate::cluster::shared::Progress;
 use crate::cluster::{AdminError, Census, Query, Route, State};
 use crate::core::group::viewer;
 use crate::core::{Actor, Core, Task, Unit};
@@ -159,6 +160,15 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
             Awaited::View => {
                 core.autopilot.as_ref().is_some_and(|it| it.has_view()) && wake(core, table, id)
             }
+            Awaited::Shared => match sharing::progress(core, id) {
+                Progress::Waits => false,
+                Progress::MayWrite => {
+                    let has_run = wake(core, table, id);
+                    sharing::end_abandoned_change(core);
+                    has_run
+                }
+                Progress::Ended => unblock(core, table, id, End::Replies),
+            },
         };
         if !is_over {
             core.replication.add_ack_waiter(id);
@@ -327,6 +337,9 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
     let queued_before = client.reply.output.queued_bytes();
     let error = match (end, kept.awaited) {
         (End::Failed(error), _) => Some(error.clone()),
+        (_, Awaited::Shared) => {
+            sharing::finish(core, client.id).map(|reply| client.reply.raw(&reply)).err()
+        }
         (End::Replies, Awaited::SlotState { demanded: Some(slot), offset: None, .. }) => {
             Some(Error::err(format_args!(
                 "The source of slot {} still has keys, is not migrating it, or does not answer",
@@ -343,6 +356,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
     };
     match (&error, end, kept.awaited) {
         (Some(error), ..) => execute::reply_error(core, client, error),
+        (None, _, Awaited::Shared) => {}
         (None, End::Done, _) | (None, _, Awaited::SlotState { .. }) => client.reply.ok(),
         (None, _, Awaited::Acks(acks)) => reply_copies(core, client, &acks),
         (None, ..) => client.reply.null_array(),
@@ -350,7 +364,11 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
     let reply_bytes = client.reply.output.queued_bytes() - queued_before;
     let (failed, dirty_before) = (error.is_some(), core.keyspace.dirty);
     let run_stats = RunStats { nanos: kept.nanos, failed, reply_bytes, dirty_before };
-    let unit = Unit::new(core, Actor::Client);
+    let mut unit = Unit::new(core, Actor::Client);
+    if kept.awaited == Awaited::Shared {
+        // The handler cannot hide passwords from the command logs, because it does not run again.
+        (2..args.len()).for_each(|index| unit.redacted.hide(index));
+    }
     finish(core, client, &unit, entry, args, run_stats);
     true
 }

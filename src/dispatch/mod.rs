@@ -28,6 +28,7 @@ pub mod registry;
 pub mod rights;
 mod saving;
 pub mod scripts;
+pub mod sharing;
 pub mod syntax;
 pub mod transaction;
 

@@ -65,14 +65,14 @@ impl Victim {
         (Victim::start(node, 0).expect("a new node"), world)
     }
 
-    fn start(cluster: Cluster, time_ms: u64) -> Option<Victim> {
+    fn start(mut cluster: Cluster, time_ms: u64) -> Option<Victim> {
         let settings = autopilot::Settings {
             bootstrap_nodes: 2,
             replicas_per_shard: 1,
             auto_balance: cluster.settings.has_seeds(),
             replaces_lost_shards: true,
         };
-        let autopilot = Autopilot::start(&cluster, settings, Rng::seeded(1)).ok()?;
+        let autopilot = Autopilot::start(&mut cluster, settings, Rng::seeded(1)).ok()?;
         Some(Victim { cluster, autopilot, time_ms, nonce: 0 })
     }
 

@@ -176,6 +176,7 @@ impl Forger<'_> {
             Extension::ClientIpv6(self.text()),
             Extension::ClientPort(self.port()),
             Extension::MapDigest(self.number()),
+            Extension::SharedDigest(self.number()),
             Extension::Shard(self.shard()),
             Extension::Forgotten { node: self.id(), ttl_s: u64::MAX },
         ];

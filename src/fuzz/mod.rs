@@ -12,6 +12,7 @@ mod forger;
 mod lua;
 mod rdb;
 mod requests;
+mod shared;
 mod traffic;
 
 use std::fs;
@@ -58,6 +59,7 @@ targets! {
     bus::packets from bus::packet_seeds,
     bus::cluster from bus::cluster_seeds,
     bus::nodes_conf from bus::file_seeds,
+    shared::shared_items from shared::seeds,
     certificates::certificates from Vec::new,
     lua::cjson from lua::cjson_seeds,
     lua::cmsgpack from lua::cmsgpack_seeds,

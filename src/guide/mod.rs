@@ -14,6 +14,7 @@
 //! | [`autopilot`] | a cluster that forms, grows, balances and heals by itself |
 //! | [`shards`] | a cluster that loses no acknowledged write |
 //! | [`migration`] | whole slots move in the background |
+//! | [`shared`] | users, directives and libraries that reach all nodes |
 //! | [`security`] | passwords and how to change them, the bus, users, the sandbox of scripts |
 //! | [`scripts`] | what is new in scripts, and their debugger |
 //! | [`tls`] | certificates by example, `cluster-secret` |
@@ -57,6 +58,9 @@ pub mod shards {}
 
 #[doc = include_str!("migration.md")]
 pub mod migration {}
+
+#[doc = include_str!("shared.md")]
+pub mod shared {}
 
 #[doc = include_str!("security.md")]
 pub mod security {}

@@ -20,6 +20,7 @@ pub fn readiness(core: &Core) -> Response {
         cluster(core).map(|result| ("cluster", result)),
         shard(core).map(|result| ("shard", result)),
         missing_part(core).map(|words| ("copies", Err(words.into()))),
+        lacks_items(core).then(|| ("shared", Err("other nodes may have newer items".into()))),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
         disk_trouble(core).map(|words| ("disk", Err(words.into()))),
         core.lifecycle
@@ -60,6 +61,10 @@ fn data(core: &Core) -> Result<String, String> {
         }
         _ => Ok("loaded".into()),
     }
+}
+
+fn lacks_items(core: &Core) -> bool {
+    core.cluster.as_ref().is_some_and(|it| it.shared.is_behind(it.nodes()))
 }
 
 /// Why writes and PING get the error MISCONF, if they do.

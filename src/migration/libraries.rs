@@ -1,11 +1,14 @@
-//! Gives a new shard the function libraries of another shard (`cluster/libraries.rs`).
+//! Gives a new shard the function libraries of another shard (`cluster/libraries.rs`), and
+//! gives each shard those of the shared items (`cluster/shared/`).
 
 use std::collections::BTreeMap;
 
 use crate::cluster::LibraryTexts;
+use crate::cluster::shared::{Item, Kind, Shared, Value};
 use crate::log::Log;
+use crate::rdb::{WriteOptions, dump};
 use crate::scripting::Scripts;
-use crate::scripting::libraries::Libraries;
+use crate::scripting::libraries::{Libraries, Policy, name_of};
 
 /// The libraries of this node, for another shard.
 pub fn texts_of(scripts: &Scripts) -> LibraryTexts {
@@ -25,19 +28,14 @@ impl CopiedLibraries {
         let before = std::mem::replace(&mut self.0, texts.iter().cloned().collect());
         let follows =
             |name: &[u8]| own.get(name) == before.get(name) && own.get(name) != self.0.get(name);
-        let mut log_change = |args: &[&[u8]]| {
-            if log.is_wanted() {
-                log.push(0, args.iter().copied());
-            }
-        };
         // Deletions come first, because a function may have moved to another library.
         for name in own.keys().filter(|name| !self.0.contains_key(*name) && follows(name)) {
             scripts.delete_library(name);
-            log_change(&[b"FUNCTION", b"DELETE", name]);
+            log_change(log, &[b"FUNCTION", b"DELETE", name]);
         }
         for (name, text) in self.0.iter().filter(|(name, _)| follows(name)) {
             match scripts.load_library(text, true) {
-                Ok(()) => log_change(&[b"FUNCTION", b"LOAD", b"REPLACE", text]),
+                Ok(()) => log_change(log, &[b"FUNCTION", b"LOAD", b"REPLACE", text]),
                 Err(error) => log::warn!(
                     "The library {} of another shard cannot be loaded: {error}",
                     name.escape_ascii()
@@ -45,4 +43,59 @@ impl CopiedLibraries {
             }
         }
     }
+}
+
+fn log_change(log: &mut Log, args: &[&[u8]]) {
+    if log.is_wanted() {
+        log.push(0, args.iter().copied());
+    }
+}
+
+/// Whether an item describes a library otherwise than this node has it.
+pub fn differs(item: &Item, scripts: &Scripts) -> bool {
+    let own = |name| scripts.libraries().and_then(|libraries| libraries.text(name));
+    item.value != Value::Forgotten
+        && item.subject(Kind::Library).is_some_and(|name| own(name) != item.value.text())
+}
+
+/// Loads and deletes libraries as the items say, and logs that. Returns whether any has differed.
+pub fn follow_items(shared: &mut Shared, scripts: &mut Scripts, log: &mut Log) -> bool {
+    shared.has_checked_libraries = true;
+    let items = shared.items().in_force().filter(|item| differs(item, scripts)).cloned();
+    let (deleted, set): (Vec<_>, Vec<_>) = items.partition(|item| item.value == Value::Deleted);
+    for name in deleted.iter().filter_map(|item| item.subject(Kind::Library)) {
+        log::info!("Deleting the library {}, as its shared item says.", name.escape_ascii());
+        scripts.delete_library(name);
+        log_change(log, &[b"FUNCTION", b"DELETE", name]);
+    }
+    // Libraries that have exchanged functions load only together. But a library that cannot be
+    // loaded must not stop the others.
+    let are_loaded = set.len() > 1 && load(&set, scripts, log).is_ok();
+    for item in &set {
+        let outcome =
+            if are_loaded { Ok(()) } else { load(std::slice::from_ref(item), scripts, log) };
+        shared.note_applied(&item.name, outcome);
+    }
+    !(deleted.is_empty() && set.is_empty())
+}
+
+/// Loads all libraries or none. Another node has accepted them, so no limit applies.
+fn load(items: &[Item], scripts: &mut Scripts, log: &mut Log) -> Result<(), String> {
+    let mut texts = Vec::new();
+    for item in items {
+        let text = item.value.text().unwrap_or_default();
+        if Kind::Library.name(&name_of(text)?) != item.name {
+            return Err("the code names another library".into());
+        }
+        texts.push(text.to_vec());
+    }
+    let mut libraries = scripts.take_libraries()?;
+    libraries.limit_memory(None);
+    let loaded = libraries.restore(&texts, Policy::Replace, false);
+    scripts.put_libraries(libraries);
+    loaded?;
+    let mut payload = Vec::new();
+    dump::write_libraries(&mut payload, texts.into_iter(), WriteOptions { compress: false });
+    log_change(log, &[b"FUNCTION", b"RESTORE", &payload, b"REPLACE"]);
+    Ok(())
 }

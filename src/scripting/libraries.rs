@@ -143,6 +143,11 @@ impl Set {
     }
 }
 
+/// The name in the header of a library's text.
+pub fn name_of(text: &[u8]) -> Result<Vec<u8>, String> {
+    Ok(header::of_library(text)?.name)
+}
+
 fn shown(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
@@ -288,6 +293,19 @@ impl Libraries {
             Policy::Replace => self.set.join(restored, true)?,
         }
         Ok(())
+    }
+
+    /// Returns the result of `change`, and keeps the libraries as they were.
+    pub fn try_out<T>(&mut self, change: impl FnOnce(&mut Libraries) -> T) -> T {
+        let before = self.set.clone();
+        let result = change(self);
+        self.set = before;
+        result
+    }
+
+    /// The whole text of the library with this name.
+    pub fn text(&self, name: &[u8]) -> Option<&[u8]> {
+        self.set.libraries.get(name).map(|library| &library.text[..])
     }
 
     /// Finds a function, ignoring case. Returns it with its registered name.

@@ -135,6 +135,7 @@ impl EventLoop {
             return true;
         };
         cluster.store.request_save(Urgency::Sync);
+        cluster.shared.request_save();
         let mine = cluster.me().id;
         succeeds(bus.file().relocate(path, mine.as_str()))
     }

@@ -18,6 +18,7 @@ use crate::base::hash;
 use crate::bus::SavedState;
 use crate::config::Config;
 use crate::core::{Core, Now};
+use crate::dispatch::sharing::apply;
 use crate::io::net::{Connector, Listener, Listeners, Poll, Source, Waker};
 use crate::io::reclaimer::Reclaimer;
 use crate::io::{clock, worker};
@@ -76,15 +77,17 @@ impl Server {
         let (poll, registry, waker) = Poll::open(Source::Waker.token())?;
         let table = crate::commands::table(&config)?;
         let now = Now::read();
-        let config = with_defaults(config);
+        let mut config = with_defaults(config);
         let saved = config.has_bus().then(|| SavedState::load(&config)).transpose()?;
+        let items = saved.as_ref().map(|saved| &saved.items);
+        items.iter().for_each(|items| apply::directives_at_start(items, &mut config));
         let mut bound = listeners::bind_all(&config)?;
         if bound.is_empty() {
             return Err(io::Error::other("Configured to not listen anywhere, exiting."));
         }
         let http = Http::listen(listeners::bind_http(&config)?, &registry)?;
         let mut core = Core::new(config, table.full_names(), now);
-        users::create(&mut core, table)?;
+        users::create(&mut core, table, items)?;
         core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
         core.connector = Connector::new(registry.clone(), waker.clone());
         bound.append(&mut listeners::bind_special(&mut core)?);

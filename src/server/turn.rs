@@ -15,7 +15,7 @@ use super::{EventLoop, shutdown};
 use crate::base::alloc;
 use crate::clients::Client;
 use crate::core::{Core, Lifecycle, Now};
-use crate::dispatch::{self, blocked};
+use crate::dispatch::{self, blocked, sharing};
 use crate::forward::Forwarding;
 use crate::io::clock::{self, CycleClock};
 use crate::io::net::{Event, Source};
@@ -187,6 +187,7 @@ impl EventLoop {
 
     pub(super) fn apply_cluster_changes(&mut self, core: &mut Core) {
         if let Some(bus) = &mut self.bus {
+            sharing::apply::poll(core, self.table);
             bus.before_sleep(core);
             if core.follow_group() {
                 // A client whose reply waits for replicas must go, too.

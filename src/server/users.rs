@@ -1,15 +1,17 @@
 //! Creates the users at the start: from `user` lines of the configuration, or from the ACL file.
+//! Shared items override both.
 
 use std::collections::BTreeSet;
 use std::io::{self, ErrorKind};
 
 use crate::acl::{RulesError, has_blanks};
+use crate::cluster::shared::Items;
 use crate::config::{LoadError, OPEN_BUS, UserLine};
 use crate::core::Core;
-use crate::dispatch::{Table, rights};
+use crate::dispatch::{Table, rights, sharing};
 
 /// Creates the users. An error ends the start.
-pub(super) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
+pub(super) fn create(core: &mut Core, table: &Table, shared: Option<&Items>) -> io::Result<()> {
     let context = rights::rule_context(core, table);
     let mut lines = std::mem::take(&mut core.config.startup.users);
     // CONFIG REWRITE writes all users to the main file, also those of other origins.
@@ -40,6 +42,9 @@ pub(super) fn create(core: &mut Core, table: &Table) -> io::Result<()> {
         return Err(io::Error::new(ErrorKind::InvalidInput, format!("Cannot start: {OPEN_BUS}.")));
     }
     core.acl.warn_if_requirepass_is_overridden(&core.config);
+    if let Some(items) = shared {
+        sharing::apply::users_at_start(items, core, table).map_err(io::Error::other)?;
+    }
     let config = &core.config;
     if !core.acl.is_open() && config.masterauth.is_none() && !config.cluster_seeds.is_empty() {
         log::warn!(

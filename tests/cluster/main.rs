@@ -14,4 +14,5 @@ mod one_server;
 mod pubsub;
 mod redirect;
 mod replicas;
+mod shared;
 mod slot_stats;

@@ -363,7 +363,10 @@ impl Peers {
             match extension {
                 Extension::Hostname(name) => hostname = name,
                 Extension::HumanName(name) => human_name = name,
-                Extension::Shard(_) | Extension::MapDigest(_) | Extension::Forgotten { .. } => {}
+                Extension::Shard(_)
+                | Extension::MapDigest(_)
+                | Extension::SharedDigest(_)
+                | Extension::Forgotten { .. } => {}
                 Extension::ClientIpv4(ip) => for_clients.ipv4 = ip.clone(),
                 Extension::ClientIpv6(ip) => for_clients.ipv6 = ip.clone(),
                 Extension::ClientPort(port) => for_clients.port = *port,

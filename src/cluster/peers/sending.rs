@@ -52,6 +52,8 @@ pub(crate) struct Outline<'a> {
     pub header: Header,
     /// The hash of the slot map.
     pub map_digest: u64,
+    /// The hash of the shared items.
+    pub shared_digest: u64,
     pub slots: &'a SlotTable,
     /// A heartbeat has gossip about this percentage of all nodes.
     pub gossip_percent: usize,
@@ -156,7 +158,10 @@ impl Peers {
             }
             Content::Heartbeat { kind, now_ms, has_client_extensions, has_digest } => {
                 let mut extensions = self.extensions(now_ms, has_client_extensions);
-                extensions.extend(has_digest.then_some(Extension::MapDigest(outline.map_digest)));
+                if has_digest {
+                    extensions.push(Extension::MapDigest(outline.map_digest));
+                    extensions.push(Extension::SharedDigest(outline.shared_digest));
+                }
                 Body::Heartbeat { kind, gossip: self.choose_gossip(outline), extensions }
             }
         };

@@ -245,6 +245,7 @@ fn extension(reader: &mut Reader<'_>, header: &Header) -> Result<Option<Extensio
             ports.map(|ports| Extension::SentinelPorts(ports.into()))
         }
         Some(ExtensionKind::MapDigest) => payload.u64().ok().map(Extension::MapDigest),
+        Some(ExtensionKind::SharedDigest) => payload.u64().ok().map(Extension::SharedDigest),
         Some(ExtensionKind::Zone) => {
             let name = payload.terminated().filter(|name| is_label(name));
             name.map(|name| Extension::Zone(String::from_utf8_lossy(name).into()))

@@ -45,7 +45,7 @@ fn extension_len(extension: &Extension) -> usize {
         Extension::Shard(_) => ID_LEN,
         Extension::ClientPort(_) | Extension::ClientTlsPort(_) => 2,
         Extension::SentinelPorts(_) => 4,
-        Extension::MapDigest(_) => 8,
+        Extension::MapDigest(_) | Extension::SharedDigest(_) => 8,
     };
     EXTENSION_HEADER_BYTES + payload.next_multiple_of(8)
 }
@@ -186,6 +186,7 @@ impl Writer {
             Extension::Zone(_) => ExtensionKind::Zone,
             Extension::SentinelPorts(_) => ExtensionKind::SentinelPorts,
             Extension::MapDigest(_) => ExtensionKind::MapDigest,
+            Extension::SharedDigest(_) => ExtensionKind::SharedDigest,
         };
         self.u32(length as u32);
         self.u16(kind as u16);
@@ -205,7 +206,7 @@ impl Writer {
             Extension::Shard(shard) => self.out.extend_from_slice(shard.as_bytes()),
             Extension::ClientPort(port) | Extension::ClientTlsPort(port) => self.u16(*port),
             Extension::SentinelPorts(ports) => ports.iter().for_each(|&port| self.u16(port)),
-            Extension::MapDigest(digest) => self.u64(*digest),
+            Extension::MapDigest(digest) | Extension::SharedDigest(digest) => self.u64(*digest),
         }
         // Names end with a zero byte. Further zero bytes align the next extension.
         self.out.resize(end, 0);

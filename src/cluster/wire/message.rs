@@ -114,6 +114,7 @@ pub(crate) enum Message {
     Libraries {
         texts: Option<crate::cluster::LibraryTexts>,
     },
+    Shared(crate::cluster::shared::Message),
 }
 
 /// Questions of the primary of `shard` about slots.
@@ -144,7 +145,7 @@ pub(crate) struct SlotAnswers {
 impl Message {
     /// Whether the message needs a signature on an open bus (`peers/signing.rs`).
     pub(crate) fn is_command(&self) -> bool {
-        matches!(self, Message::AskExport { .. } | Message::ClaimLost { .. })
+        matches!(self, Message::AskExport { .. } | Message::ClaimLost { .. } | Message::Shared(_))
     }
 
     /// The versions of the slot map that the message has.

@@ -255,11 +255,13 @@ enum ExtensionKind {
     /// Only between nodes of this program.
     SentinelPorts = SHARD_KIND as isize,
     MapDigest,
+    SharedDigest,
 }
 
 impl ExtensionKind {
     fn from_wire(number: u16, sender: &Header) -> Option<ExtensionKind> {
         const MAP_DIGEST: u16 = ExtensionKind::MapDigest as u16;
+        const SHARED_DIGEST: u16 = ExtensionKind::SharedDigest as u16;
         match number {
             0 => Some(ExtensionKind::Hostname),
             1 => Some(ExtensionKind::HumanName),
@@ -273,6 +275,7 @@ impl ExtensionKind {
             8 => Some(ExtensionKind::Zone),
             SHARD_KIND if sender.extra.is_some() => Some(ExtensionKind::SentinelPorts),
             MAP_DIGEST if sender.extra.is_some() => Some(ExtensionKind::MapDigest),
+            SHARED_DIGEST if sender.extra.is_some() => Some(ExtensionKind::SharedDigest),
             _ => None,
         }
     }
@@ -300,6 +303,8 @@ pub enum Extension {
     SentinelPorts([u16; 2]),
     /// A hash of the sender's slot map. Only between nodes of this program.
     MapDigest(u64),
+    /// The hash of the sender's shared items.
+    SharedDigest(u64),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -156,8 +156,13 @@ fn is_combination(ours: &Value, theirs: &[&Value]) -> bool {
 }
 
 /// Commands that no other server has.
-const OURS_ALONE: &[&str] =
-    &["cluster|autopilot", "cluster|balance", "cluster|introduce", "cluster|leave"];
+const OURS_ALONE: &[&str] = &[
+    "cluster|autopilot",
+    "cluster|balance",
+    "cluster|introduce",
+    "cluster|leave",
+    "cluster|shared",
+];
 
 #[test]
 fn every_command_matches_its_description_in_a_real_server() {

@@ -31,6 +31,8 @@ pub enum Mode {
     EditOrCreate,
     /// For reading and writing. A missing file is created, an existing file is emptied.
     Truncate,
+    /// Like `Truncate`, but only the owner may open a new file.
+    Private,
     /// For reading and writing. The file must not exist.
     CreateNew,
     /// For writing at the end. A missing file is created.

@@ -67,7 +67,11 @@ impl Replacement {
     /// Creates an empty file at `temporary`, which must be on the volume of the target. The file is
     /// locked while it is open, so other nodes can tell it from the leftover of a crash.
     pub fn create(temporary: PathBuf) -> Result<Replacement, ReplaceError> {
-        let file = disk().open(&temporary, Mode::Truncate).map_err(Stage::Open.failed())?;
+        Replacement::open(temporary, Mode::Truncate)
+    }
+
+    fn open(temporary: PathBuf, mode: Mode) -> Result<Replacement, ReplaceError> {
+        let file = disk().open(&temporary, mode).map_err(Stage::Open.failed())?;
         // Some file systems have no locks.
         let _ = file.try_lock();
         Ok(Replacement { temporary: Temporary(Some(temporary)), file })
@@ -75,9 +79,17 @@ impl Replacement {
 
     /// Like [`Replacement::create`], for contents that are known.
     pub fn with(temporary: PathBuf, contents: &[u8]) -> Result<Replacement, ReplaceError> {
-        let new = Replacement::create(temporary)?;
-        new.file().write_all(contents).map_err(Stage::Write.failed())?;
-        Ok(new)
+        Replacement::create(temporary)?.filled(contents)
+    }
+
+    /// Like [`Replacement::with`], for a file that only its owner may read.
+    pub fn private(temporary: PathBuf, contents: &[u8]) -> Result<Replacement, ReplaceError> {
+        Replacement::open(temporary, Mode::Private)?.filled(contents)
+    }
+
+    fn filled(self, contents: &[u8]) -> Result<Replacement, ReplaceError> {
+        self.file().write_all(contents).map_err(Stage::Write.failed())?;
+        Ok(self)
     }
 
     /// The temporary file, for writing and reading.

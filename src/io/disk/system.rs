@@ -23,6 +23,7 @@ impl Disk for SystemDisk {
             Mode::Read | Mode::Edit => &mut options,
             Mode::EditOrCreate => options.create(true),
             Mode::Truncate => options.create(true).truncate(true),
+            Mode::Private => options.create(true).truncate(true).mode(0o600),
             Mode::CreateNew => options.create_new(true),
             Mode::Append => options.create(true).append(true),
         };

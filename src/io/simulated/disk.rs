@@ -310,7 +310,7 @@ impl Disk for SimulatedDisk {
     fn open(&self, path: &Path, mode: Mode) -> io::Result<File> {
         let inode = match (look(|volume| volume.inode_at(path)), mode) {
             (Ok(_), Mode::CreateNew) => return Err(Errno::EXIST.into()),
-            (Ok(inode), Mode::Truncate) => {
+            (Ok(inode), Mode::Truncate | Mode::Private) => {
                 change(b"truncate", |volume| volume.inodes[inode].resize(0));
                 inode
             }

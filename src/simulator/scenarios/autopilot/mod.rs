@@ -6,6 +6,7 @@ mod differences;
 mod growth;
 mod identity;
 mod leaving;
+mod shared;
 mod silence;
 mod troubles;
 
