@@ -10,7 +10,7 @@ use crate::clients::client::{Blocked, ClientFlags};
 use crate::core::{Actor, Core};
 use crate::dispatch::command::{Channels, Command, Flags, Group};
 use crate::dispatch::execute::{self, Outcome, Request};
-use crate::dispatch::{Registered, Table, gates, rights, transaction};
+use crate::dispatch::{Registered, Table, gates, rights, sharing, transaction};
 use crate::forward::Mode;
 use crate::resp::{Args, Error};
 
@@ -126,6 +126,8 @@ fn check_queued(core: &Core, client: &Client, command: &Command, args: Args) -> 
         || !matches!(command.channels, Channels::None | Channels::Publish);
     if command.policy == Policy::Refused {
         Err(refused(command))
+    } else if sharing::goes_to_cluster(command, args) {
+        Err(Error::err(sharing::NOT_ALONE))
     } else if changes_connection || flags.contains(Flags::PROTECTED) {
         Err(Error::err("Command not allowed inside a transaction on the standalone port"))
     } else if matches!(Scope::of_command(core, client.db, command, args), Scope::Database(_)) {
@@ -183,6 +185,7 @@ fn mode_of(client: &Client, command: &Command) -> Mode {
         Some(open) => Mode::Transaction(open.queue.iter().len()),
         None if command.policy == Policy::Watch => Mode::Watch,
         None if command.flags.contains(Flags::BLOCKING) => Mode::Blocking,
+        None if command.flags.contains(Flags::SHARES) => Mode::Slow,
         // A shared link may be the one that runs the busy script.
         None if command.flags.intersects(Flags::MOVES_KEYS | Flags::ALLOW_BUSY) => Mode::Slow,
         None => Mode::Pipeline,

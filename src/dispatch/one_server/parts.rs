@@ -93,7 +93,7 @@ fn round<'c>(core: &'c mut Core, client: &mut Client, mode: Mode) -> &'c mut Rou
 fn is_repeatable(command: &Command, args: Args<'_>) -> bool {
     let flags = command.flags;
     let starts_now = flags.contains(Flags::BLOCKING) && args.iter_from(1).any(|arg| arg == b"$");
-    !(flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE) || starts_now)
+    !(flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE | Flags::SHARES) || starts_now)
 }
 
 /// Clients believe that EVAL caches a script for all their later requests, whichever owners these

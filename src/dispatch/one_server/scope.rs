@@ -10,7 +10,7 @@ use crate::core::group::viewer;
 use crate::core::{Actor, Core};
 use crate::dispatch::command::{Command, Flags, Reach};
 use crate::dispatch::context::CallEnv;
-use crate::dispatch::{Context, Table, keyspec};
+use crate::dispatch::{Context, Table, keyspec, sharing};
 use crate::forward::{Merge, wire};
 use crate::keyspace::{Slot, SlotFinder};
 use crate::resp::{Args, Error};
@@ -58,6 +58,9 @@ pub(super) const ANY_SLOT: Slot = Slot(0);
 
 impl Scope {
     pub fn of_command(core: &Core, db: usize, command: &Command, args: Args<'_>) -> Scope {
+        if sharing::goes_to_cluster(command, args) {
+            return Scope::Slot(sharing::SLOT);
+        }
         let only_slot = core.keyspace.slot_of_db(db);
         let uses_data = Flags::WRITE | Flags::READONLY | Flags::RUNS_SCRIPT;
         let in_sharded_db = match command.policy {
