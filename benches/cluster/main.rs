@@ -1,13 +1,19 @@
 //! Clusters side by side: `cargo bench --bench cluster -- --help`.
 
 mod forming;
+mod forwarding;
 mod idle;
 mod migration;
 mod restart;
 mod writes;
 
 fn main() -> std::process::ExitCode {
-    let subcommands =
-        [idle::SUBCOMMAND, restart::SUBCOMMAND, writes::SUBCOMMAND, migration::SUBCOMMAND];
+    let subcommands = [
+        idle::SUBCOMMAND,
+        restart::SUBCOMMAND,
+        writes::SUBCOMMAND,
+        migration::SUBCOMMAND,
+        forwarding::SUBCOMMAND,
+    ];
     bench::main("cluster", Some(env!("CARGO_BIN_EXE_redis-rust")), &subcommands)
 }

@@ -189,6 +189,15 @@ pub struct Sample {
 }
 
 impl Server {
+    /// Starts a program with other arguments than those of Redis, such as a proxy, in `dir`.
+    pub fn of_command(line: &str, port: u16, dir: TempDir) -> Result<Server> {
+        let (program, args) = line.split_once(' ').unwrap_or((line, ""));
+        let mut command = Core::Server.command(program);
+        let process = Process::spawn(command.args(args.split(' ')).current_dir(&dir), port)?;
+        harness::wait::wait_until(line, || Client::open(process.address()).is_ok());
+        Ok(Server { process, dir })
+    }
+
     /// A new connection, on which a reply may take any time.
     pub fn client(&self) -> Result<Client> {
         Ok(Client::open(self.address())?)
@@ -262,11 +271,16 @@ impl Server {
 
     /// Runs redis-benchmark with these arguments on the core of the clients.
     pub fn benchmark(&self, requests: u64, args: &str) -> Result<Sample> {
+        self.benchmark_at(self.port, requests, args)
+    }
+
+    /// Like `benchmark`, for a port of another process that passes the requests on to this server.
+    pub fn benchmark_at(&self, port: u16, requests: u64, args: &str) -> Result<Sample> {
         let requests = Server::rounded(requests);
         let before = self.cpu_seconds()?;
         let output = Core::Client
             .command("redis-benchmark")
-            .args(["--csv", "-p", &self.port.to_string(), "-n", &requests.to_string()])
+            .args(["--csv", "-p", &port.to_string(), "-n", &requests.to_string()])
             .args(args.split(' ').filter(|word| !word.is_empty()))
             .output()?;
         let cpu_us = (self.cpu_seconds()? - before) * 1e6 / requests as f64;
