@@ -3,7 +3,8 @@
 #   echo "CLUSTER_SECRET=$(openssl rand -hex 32)" > .docker/.env
 #   docker compose --file .docker/compose-cluster.yaml up
 #
-# Applications in this network use redis:6379. Two further services become a further shard.
+# In this network, any client can use redis:6380, and cluster clients also redis:6379.
+# Two further services become a further shard.
 name: redis-rust-cluster
 
 x-node: &node
@@ -16,7 +17,8 @@ x-node: &node
             --cluster-secret, "${CLUSTER_SECRET:?see the top of the file}",
             --cluster-seeds, redis, --cluster-preferred-endpoint-type, hostname,
             --cluster-bootstrap-nodes, "6", --cluster-replicas-per-shard, "1",
-            --cluster-auto-balance, "yes", --appendonly, "yes", --http-port, "8080"]
+            --cluster-auto-balance, "yes", --appendonly, "yes", --http-port, "8080",
+            --standalone-port, "6380"]
   # The name `redis` has the addresses of all nodes.
   networks: {default: {aliases: [redis]}}
   read_only: true

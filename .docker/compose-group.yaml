@@ -3,7 +3,8 @@
 #   echo "CLUSTER_SECRET=$(openssl rand -hex 32)" > .docker/.env
 #   docker compose --file .docker/compose-group.yaml up
 #
-# Applications in this network use the Sentinels redis-1, redis-2 and redis-3, and the name mymaster.
+# In this network, any client can use redis:6380. Clients of Sentinel use
+# redis-1, redis-2 and redis-3, and the name mymaster.
 name: redis-rust-group
 
 x-node: &node
@@ -13,12 +14,15 @@ x-node: &node
     dockerfile: .docker/Dockerfile
   # The nodes have no password, so no port is published.
   command: [--failover-group, mymaster, --sentinel-port, "26379", --http-port, "8080",
+            --standalone-port, "6380",
             --cluster-name, "${COMPOSE_PROJECT_NAME}",
             --cluster-secret, "${CLUSTER_SECRET:?see the top of the file}",
             --cluster-preferred-endpoint-type, hostname,
             --cluster-seeds, redis-1, redis-2, redis-3, --cluster-bootstrap-nodes, "3",
             --cluster-node-timeout, "5000", --min-replicas-to-ack, majority,
             --appendonly, "yes", --appendfsync, always]
+  # The name `redis` has the addresses of all nodes.
+  networks: {default: {aliases: [redis]}}
   read_only: true
   mem_limit: 512m
   restart: unless-stopped

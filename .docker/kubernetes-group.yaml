@@ -4,7 +4,8 @@
 #   kubectl apply --filename .docker/kubernetes-group.yaml
 #   kubectl scale statefulset/redis-group --replicas 3
 #
-# Applications use the Sentinel redis-sentinel:26379, and the name mymaster.
+# Any client can use redis-standalone:6380. Clients of Sentinel use redis-sentinel:26379, and
+# the name mymaster.
 
 # The names of all pods, for the nodes themselves.
 apiVersion: v1
@@ -24,6 +25,14 @@ metadata:
 spec:
   selector: {app: redis-group}
   ports: [{name: sentinel, port: 26379}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: redis-standalone
+spec:
+  selector: {app: redis-group}
+  ports: [{name: standalone, port: 6380}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -53,7 +62,7 @@ spec:
         - podSelector: {}
         - namespaceSelector:
             matchLabels: {redis-client: "true"}
-      ports: [{port: 6379}, {port: 26379}, {port: 8080}]
+      ports: [{port: 6379}, {port: 6380}, {port: 26379}, {port: 8080}]
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -92,6 +101,7 @@ spec:
           # Otherwise an image without a version needs its registry at each start of a pod.
           imagePullPolicy: IfNotPresent
           args: [--failover-group, mymaster, --sentinel-port, "26379", --http-port, "8080",
+                 --standalone-port, "6380",
                  --cluster-name, redis-group.$(NAMESPACE), --cluster-secret, $(CLUSTER_SECRET),
                  --cluster-seeds, redis-group.$(NAMESPACE).svc.cluster.local,
                  --cluster-announce-hostname, $(POD).redis-group.$(NAMESPACE).svc.cluster.local,
@@ -110,6 +120,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
           ports:
             - {name: redis, containerPort: 6379}
+            - {name: standalone, containerPort: 6380}
             - {name: sentinel, containerPort: 26379}
             - {name: bus, containerPort: 16379}
             - {name: http, containerPort: 8080}

@@ -5,7 +5,8 @@
 #   kubectl apply --filename .docker/kubernetes-nine.yaml
 #   kubectl scale statefulset/redis --replicas 9
 #
-# Applications use redis-cluster:6379. src/guide/containers.md shows how to grow, shrink and update.
+# Any client can use redis-cluster:6380, and cluster clients also redis-cluster:6379.
+# src/guide/containers.md shows how to grow, shrink and update.
 
 # The names of all pods, for the nodes themselves.
 apiVersion: v1
@@ -18,14 +19,14 @@ spec:
   selector: {app: redis}
   ports: [{name: redis, port: 6379}]
 ---
-# One address that always leads to a ready pod, for the first connection of a client.
+# One address that always leads to a ready pod.
 apiVersion: v1
 kind: Service
 metadata:
   name: redis-cluster
 spec:
   selector: {app: redis}
-  ports: [{name: redis, port: 6379}]
+  ports: [{name: redis, port: 6379}, {name: standalone, port: 6380}]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -55,7 +56,7 @@ spec:
         - podSelector: {}
         - namespaceSelector:
             matchLabels: {redis-client: "true"}
-      ports: [{port: 6379}, {port: 8080}]
+      ports: [{port: 6379}, {port: 6380}, {port: 8080}]
 ---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -99,7 +100,7 @@ spec:
                  --cluster-bootstrap-nodes, "9", --cluster-replicas-per-shard, "2",
                  --cluster-node-timeout, "5000", --min-replicas-to-ack, majority, --appendfsync, always,
                  --cluster-auto-balance, "yes", --availability-zone, $(MACHINE),
-                 --appendonly, "yes", --http-port, "8080"]
+                 --appendonly, "yes", --http-port, "8080", --standalone-port, "6380"]
           env:
             - name: CLUSTER_SECRET
               valueFrom: {secretKeyRef: {name: redis, key: cluster-secret}}
@@ -115,6 +116,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
           ports:
             - {name: redis, containerPort: 6379}
+            - {name: standalone, containerPort: 6380}
             - {name: bus, containerPort: 16379}
             - {name: http, containerPort: 8080}
           livenessProbe:
