@@ -61,7 +61,7 @@ impl Scan {
 
 impl Join {
     /// `replies` must not be empty.
-    pub(super) fn write(&self, replies: &[Encoded<'_>], rng: &mut Rng, out: &mut Reply) {
+    pub fn write(&self, replies: &[Encoded<'_>], rng: &mut Rng, out: &mut Reply) {
         let error = replies.iter().find(|reply| reply.error().is_some());
         match (self, error) {
             (Join::Info(text), _) => out.verbatim("txt", with_keyspace(text, replies).as_bytes()),

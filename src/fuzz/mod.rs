@@ -11,6 +11,7 @@ mod certificates;
 mod forger;
 mod lua;
 mod rdb;
+mod replies;
 mod requests;
 mod shared;
 mod traffic;
@@ -53,6 +54,7 @@ macro_rules! targets {
 targets! {
     requests::requests from requests::request_seeds,
     requests::commands from requests::command_seeds,
+    replies::replies from replies::seeds,
     rdb::restore from rdb::restore_seeds,
     rdb::rdb from rdb::file_seeds,
     aof::aof from aof::seeds,

@@ -133,7 +133,7 @@ impl<'a> Encoded<'a> {
     /// The number of elements of an array or a push, and their bytes.
     pub fn body(self) -> (usize, &'a [u8]) {
         let (count, bytes) = self.split(b"*>").unwrap_or_default();
-        (parse_i64(count).unwrap_or(0).max(0) as usize, bytes)
+        parse_i64(count).and_then(|count| Some((count.try_into().ok()?, bytes))).unwrap_or_default()
     }
 
     pub fn elements(self) -> impl Iterator<Item = Encoded<'a>> {

@@ -1,0 +1,69 @@
+#!/usr/bin/env python3
+"""Takes the five rules of src/forward out one by one. A seed of the simulator must fail for each.
+
+    forward_mutations.py [NAME...]
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+
+from mutations import ROOT, SWITCH, add_switches
+
+SEEDS = range(40)
+
+# A name, a scenario, a file, an expression, and its replacement.
+MUTATIONS = [
+    ("1-repeats-writes", "broken_links", "forward/round.rs",
+     "unanswered.any(|part| !part.is_repeatable)", "false"),
+    ("2-trusts-error-texts", "pipelines_keep", "forward/round.rs", "Refusal::parse(&reply)",
+     'Refusal::parse(&reply).or(reply.starts_with(b"-MOVED").then_some(Refusal::Behind))'),
+    ("3-runs-the-rest", "pipelines_keep", "dispatch/one_server/owner.rs",
+     "link.verdict = «Verdict::Refused»", "Verdict::Runs"),
+    ("4-runs-beside-a-round", "pipelines_keep", "dispatch/one_server/entry.rs",
+     "if «core.forwarding.has_round(client)» {\n        return Some(",
+     "core.forwarding.has_round(client) "
+     "&& !matches!(decide(core, client, table, request), Ok(Step::RunHere))"),
+    ("5-ignores-the-bus", "a_read_outlasts", "forward/traffic.rs",
+     "self.links.lost_nodes(env)", "Vec::new()"),
+]
+
+
+def make_copy():
+    """Returns the folder of a copy of the project, in which MUTATION chooses the missing rule."""
+    copy = ROOT / "target/mutations"
+    shutil.rmtree(copy, ignore_errors=True)
+    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns("target", ".git", ".cargo"))
+    for name, _, file, place, new in MUTATIONS:
+        path = copy / "src" / file
+        path.write_text(add_switches(path.read_text(), [(name, place, new)]))
+    with open(copy / "src/lib.rs", "a") as library:
+        library.write(SWITCH)
+    return copy
+
+
+def main():
+    copy, missed = make_copy(), []
+    cargo = ["cargo", "test", "--quiet", "--lib", "--target-dir", ROOT / "target"]
+    subprocess.run([*cargo, "--no-run"], cwd=copy, check=True)
+
+    def fails(mutation, scenario, seed):
+        env = dict(os.environ, MUTATION=mutation, SEEDS=str(seed))
+        command = [*cargo, f"scenarios::one_server::{scenario}"]
+        return subprocess.run(command, cwd=copy, env=env, capture_output=True).returncode != 0
+
+    for name, scenario, *_ in MUTATIONS:
+        if sys.argv[1:] and name not in sys.argv[1:]:
+            continue
+        seed = next((seed for seed in SEEDS if fails(name, scenario, seed)), None)
+        if seed is None or fails("none", scenario, seed):
+            missed.append(name)
+        else:
+            print(f"{name}: seed {seed} of {scenario} fails, and passes with the rule", flush=True)
+    if missed:
+        sys.exit(f"not noticed: {', '.join(missed)}")
+
+
+if __name__ == "__main__":
+    main()
