@@ -497,7 +497,7 @@ directives! {
         row("standalone-tls-port", plain(0, 65535)).immutable().hidden();
     /// Whether the standalone port runs a transaction over several slots as a pipeline.
     standalone_split_transactions: bool = false =>
-        row("standalone-split-transactions", ()).hidden();
+        row("standalone-split-transactions", ()).hidden().sharable();
     /// The name of the group of nodes that clients see as one standalone server.
     failover_group: Option<Vec<u8>> = None =>
         row("failover-group", Text::checked(checks::group_name)).immutable().hidden();

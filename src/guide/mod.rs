@@ -12,6 +12,7 @@
 //! | [`group`] | three nodes that take over without Sentinel |
 //! | [`cluster`] | create a cluster, failover, restore its backup |
 //! | [`autopilot`] | a cluster that forms, grows, balances and heals by itself |
+//! | [`one_server`] | any client uses a cluster like one server |
 //! | [`shards`] | a cluster that loses no acknowledged write |
 //! | [`migration`] | whole slots move in the background |
 //! | [`shared`] | users, directives and libraries that reach all nodes |
@@ -52,6 +53,9 @@ pub mod cluster {}
 
 #[doc = include_str!("autopilot.md")]
 pub mod autopilot {}
+
+#[doc = include_str!("one-server.md")]
+pub mod one_server {}
 
 #[doc = include_str!("shards.md")]
 pub mod shards {}
