@@ -71,7 +71,7 @@ const CONFINED: &[(&str, &[&str])] = &[
     // The simulator replaces sockets and files, so a node must reach them through `io`.
     ("mio", &["io", "process"]),
     ("socket2", &["io", "process"]),
-    ("fs", &["io", "process", "program", "config/load", "base/alloc"]),
+    ("fs", &["io", "process", "program", "cli", "config/load", "base/alloc"]),
     // A subject is a type of its own. Some folders have other types with the name `Node`.
     ("impl Node", &["server", "cluster", "planner", "data"]),
     ("impl EventLoop", &["server"]),

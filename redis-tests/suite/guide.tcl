@@ -1,5 +1,5 @@
-# The commands of the guide for a cluster: three nodes are started, joined, used, saved and
-# restored. Only the ports and the path of the program are replaced.
+# The commands of the guide for a cluster: three nodes are started, joined and used.
+# Only the ports and the path of the program are replaced.
 
 proc wait_for_guide_cluster {ports} {
     foreach port $ports {
@@ -9,27 +9,21 @@ proc wait_for_guide_cluster {ports} {
     }
 }
 
-test "guide: a cluster of three nodes, its backup and its restoration" ours {
+test "guide: a cluster of three nodes" ours {
     set dir [new_dir]
-    set names [list target/release/redis-rust $::binary \
-        {--cluster-enabled yes} {--cluster-enabled yes --repl-diskless-sync-delay 0}]
+    set names [list target/release/redis-rust $::binary]
     set ports {}
     foreach port {7000 7001 7002} {
         lappend ports [free_port]
         lappend names $port [lindex $ports end]
     }
-    lassign [guide_commands cluster] create use backup stop restore
-    assert_equal 3 [regexp -all -- {--cluster-enabled yes} $create]
+    lassign [guide_commands cluster] create use
     set run {cd "$1" && set -e && eval "$2"}
     try {
         set output [exec bash -c $run bash $dir [string map $names $create] 2>@1]
         assert_match "*All 16384 slots covered*" $output
         wait_for_guide_cluster $ports
         assert_equal OK [exec bash -c $run bash $dir [string map $names $use]]
-        foreach commands [list $backup $stop $restore] {
-            exec bash -c $run bash $dir [string map $names $commands] 2>@1
-        }
-        wait_for_guide_cluster $ports
         assert_equal world [exec redis-cli -c -p [lindex $ports 2] GET hello]
     } finally {
         foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE 2>@1} }
@@ -140,89 +134,21 @@ test "guide: a group takes over from Redis with Sentinel while an application co
     }
 }
 
-# Writes backup.sh of the guide into a new directory, and returns the directory.
-proc backup_script_dir {} {
+test "guide: a backup of a cluster is restored into the cluster and into one server" ours {
     set dir [new_dir]
-    regexp {^(.*\nEND\n)} [lindex [guide_commands cluster] 2] -> commands
-    run_guide $dir {} $commands
-    return $dir
-}
-
-test "guide: a backup is complete although the autopilot moves slots" ours {
-    set directives {repl-diskless-sync-delay 0 cluster-replicas-per-shard 0}
-    with_cluster 3 $directives {
-        set seeds [join [lmap node $::nodes { $node address }] ,]
-        # The three moves begin together. With equal speeds, they would also end together.
-        foreach node $::nodes speed {1mb 200kb 60kb} {
-            $node CONFIG SET cluster-seeds $seeds cluster-slot-migration-max-bandwidth $speed
-        }
-        set key 0
-        set fill [lmap n [lrepeat 3000 ""] { string cat "SET key:[incr key] " [string repeat x 1000] }]
-        exec redis-cli -c -p [[node 0] port] << [join $fill \n]
-        set joined [add_node [list {*}$directives cluster-seeds $seeds]]
-        wait_for "the first move to end and another one to run" {
-            [$joined DBSIZE] > 0 && [cluster_field $joined cluster_slot_migration_hidden_keys] > 0
-        } 30000
-        set dir [backup_script_dir]
-        run_guide $dir {} "bash backup.sh [[node 0] address] backup"
-        wait_for "the autopilot to go on" {
-            [cluster_field $joined cluster_autopilot_state] ne "paused"
-        }
+    lassign [guide_commands backup] link save series restore files
+    set standalone [free_port]
+    with_cluster 1 [list standalone-port $standalone] {
+        [node 0] SET hello world
+        set names [list {$PWD/target/release/redis-rust} [file normalize $::binary] \
+            7000 [[node 0] port] 6380 $standalone]
+        assert_match "*Saved backup *Saved backups/*" [run_guide $dir $names $link$save$series]
+        [node 0] FLUSHALL
+        run_guide $dir $names $restore
+        assert_equal world [[node 0] GET hello]
     }
-    set ports [lmap folder [glob $dir/backup/*] { free_node_port }]
-    set names [list target/release/redis-rust $::binary {7000 7001 7002} $ports 7000 [lindex $ports 0]]
-    try {
-        run_guide $dir $names [lindex [guide_commands cluster] 4]
-        wait_for_guide_cluster $ports
-        set reads [lmap command $fill { string cat "STRLEN " [lindex $command 1] }]
-        set lengths [exec redis-cli -c -p [lindex $ports 0] << [join $reads \n]]
-        assert_equal 3000 [regexp -all -line {^1000$} $lengths]
-    } finally {
-        foreach port $ports { catch {exec redis-cli -p $port SHUTDOWN NOSAVE NOW 2>@1} }
-    }
-}
-
-# Runs the backup, and `disturbance` after its first snapshot. Checks that the backup fails.
-proc assert_backup_fails {disturbance} {
-    set dir [backup_script_dir]
-    # This redis-cli waits after each snapshot until the file `go` exists.
-    write_file $dir/redis-cli "#!/bin/sh\n[auto_execok redis-cli] \"\$@\" || exit
-        case \"\$*\" in *--rdb*) touch waits; until \[ -e go \]; do sleep 0.02; done ;; esac"
-    file attributes $dir/redis-cli -permissions +x
-    set run {cd "$1" && PATH=$1:$PATH exec bash backup.sh "$2" backup 2>&1}
-    set backup [launch [new_dir] [list -c $run bash $dir [[node 2] address]] /dev/null bash]
-    try {
-        wait_for "the first snapshot" {[file exists $dir/waits]} 20000
-        uplevel 1 $disturbance
-    } finally {
-        write_file $dir/go ""
-    }
-    assert_equal 1 [exit_status $backup 20000]
-    assert_match "*THE BACKUP HAS FAILED: the cluster has changed*" [server_output $backup]
-    assert {![file exists $dir/backup]}
-    assert_no_match paused [cluster_field [node 2] cluster_autopilot_state]
-}
-
-test "guide: a backup fails if slots move or a primary is replaced meanwhile" ours {
-    with_cluster 3 {repl-diskless-sync-delay 0 cluster-auto-balance yes} {
-        lassign $::nodes first second
-        assert_backup_fails {
-            foreach {from to} [list $first $second $second $first] {
-                $from CLUSTER MIGRATESLOTS SLOTSRANGE 0 9 NODE [$to id]
-                wait_for "the move" {[owner_of 0] eq $to && [cluster_agrees]} 20000
-            }
-        }
-        assert_backup_fails {
-            $second CLUSTER SETSLOT 0 IMPORTING [$first id]
-            $second CLUSTER SETSLOT 0 STABLE
-        }
-        set replica [add_node]
-        $replica CLUSTER MEET 127.0.0.1 [$first port]
-        wait_for "the replica" {![catch {$replica CLUSTER REPLICATE [$first id]}]}
-        wait_for "its copy" {[info_field replication master_link_status $replica] eq "up"} 20000
-        assert_backup_fails {
-            $replica CLUSTER FAILOVER TAKEOVER
-            wait_for "the failover" {[owner_of 0] eq $replica && [cluster_agrees]} 20000
-        }
+    with_server {} {
+        run_guide $dir [list 6379 [lindex [r CONFIG GET port] 1]] $files
+        assert_equal world [r GET hello]
     }
 }

@@ -8,7 +8,6 @@ use super::files::AofFiles;
 use super::manifest::BaseFormat;
 use super::writer::{Event, NewBase};
 use super::{Aof, Env, FirstBase, State, Status, lease};
-use crate::config::Config;
 use crate::io::disk::{File, disk};
 use crate::io::worker::{Handle, Step, Thread, block_until};
 use crate::snapshot::{Ended, Outcome, Purpose};
@@ -128,12 +127,13 @@ impl Aof {
     /// Begins a rewrite if one is due and possible.
     pub fn rewrite_if_due(&mut self, env: &mut Env<'_>) {
         let may_begin = env.snapshots.is_idle() && !self.is_rewriting();
-        if may_begin && self.is_rewrite_due(env.config, env.now.seconds()) {
+        if may_begin && self.is_rewrite_due(env) {
             self.begin_rewrite(env);
         }
     }
 
-    fn is_rewrite_due(&mut self, config: &Config, now_s: u64) -> bool {
+    fn is_rewrite_due(&mut self, env: &Env<'_>) -> bool {
+        let (config, now_s) = (env.config, env.now.seconds());
         let Rewrites { is_scheduled, failures, repair_not_before_s, .. } = self.rewrites;
         let is_lost = self.is_lost();
         if is_lost || matches!(self.state, State::WaitsForBase(_)) {
@@ -153,6 +153,7 @@ impl Aof {
         let is_due = config.auto_aof_rewrite_percentage > 0
             && bytes > config.auto_aof_rewrite_min_size
             && growth >= u64::from(config.auto_aof_rewrite_percentage)
+            && !env.snapshots.is_reserved(now_s)
             && self.rewrites.may_try(now_s);
         if is_due {
             log::info!("Starting automatic rewriting of AOF on {growth}% growth");

@@ -12,14 +12,19 @@ use crate::io::net::{Connector, Destination, connect_unix};
 use crate::io::tls::Tls;
 use crate::resp::Outgoing;
 
-pub(super) struct Link(Outgoing);
+pub(super) struct Link {
+    pub(super) outgoing: Outgoing,
+    /// A call fails if no byte moves for this time.
+    patience: Duration,
+}
 
 impl Link {
     /// Connects, and sends nothing.
     pub(super) fn connect(options: &Options) -> Result<Link, String> {
         let tls = options.uses_tls.then(|| Tls::for_client(&options.tls)).transpose();
         let tls = tls.map_err(|why| format!("Could not negotiate a TLS connection: {why}"))?;
-        connect(options, tls).map(Link).map_err(|error| {
+        let link = |outgoing| Link { outgoing, patience: Duration::MAX };
+        connect(options, tls).map(link).map_err(|error| {
             let (server, address, words) = (options.server, options.address(), strerror(&error));
             let words = words.trim_start_matches("failed to lookup address information: ");
             format!("Could not connect to {server} at {address}: {words}")
@@ -27,8 +32,8 @@ impl Link {
     }
 
     /// Connects, logs in, and chooses the database and the protocol.
-    pub(super) fn open(options: &Options) -> Result<Link, String> {
-        let mut link = Link::connect(options)?;
+    pub(super) fn open(options: &Options, patience: Duration) -> Result<Link, String> {
+        let mut link = Link { patience, ..Link::connect(options)? };
         if let Some(password) = &options.password {
             let login = [Some(&b"AUTH"[..]), options.user.as_deref(), Some(password)];
             // The command is sent anyway, because the node may need no password.
@@ -53,7 +58,7 @@ impl Link {
 
     /// Runs a command. Returns its reply if that is an error.
     fn refusal(&mut self, command: &[&[u8]]) -> Result<Option<String>, String> {
-        self.0.request(command);
+        self.outgoing.request(command);
         Ok(match self.receive().map_err(lost)? {
             Value::Error(text) => Some(String::from_utf8_lossy(&text).into_owned()),
             _ => None,
@@ -62,16 +67,40 @@ impl Link {
 
     /// Queues a command. [`Link::receive`] sends it.
     pub(super) fn send(&mut self, command: &Command) {
-        self.0.request(&Vec::from_iter(command.iter().map(Vec::as_slice)));
+        self.outgoing.request(&Vec::from_iter(command.iter().map(Vec::as_slice)));
     }
 
     pub(super) fn receive(&mut self) -> io::Result<Value> {
         Value::read(self)
     }
 
+    /// Sends queued bytes until the input has grown.
+    pub(super) fn read_more(&mut self) -> io::Result<()> {
+        let known = self.outgoing.input().len();
+        self.poll_until(|outgoing| outgoing.input().len() > known)
+    }
+
+    /// Sends all queued bytes, and waits for no reply.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
+        self.poll_until(|outgoing| outgoing.unsent() == 0)
+    }
+
+    fn poll_until(&mut self, is_done: impl Fn(&Outgoing) -> bool) -> io::Result<()> {
+        let mut moved = clock::instant();
+        while !is_done(&self.outgoing) {
+            if self.outgoing.poll()?.is_none() {
+                let left = self.patience.checked_sub(clock::instant() - moved);
+                self.outgoing.wait(left.ok_or(io::Error::from_raw_os_error(libc::ETIMEDOUT))?)?;
+            } else {
+                moved = clock::instant();
+            }
+        }
+        Ok(())
+    }
+
     /// Sends a request of HTTP. Returns whether the status is 200, and the body.
     pub(super) fn get(mut self, path: &str) -> io::Result<(bool, String)> {
-        self.0.output().extend(format!("GET {path} HTTP/1.0\r\n\r\n").bytes());
+        self.outgoing.output().extend(format!("GET {path} HTTP/1.0\r\n\r\n").bytes());
         let mut status = String::new();
         self.read_line(&mut status)?;
         if !status.starts_with("HTTP/") {
@@ -114,16 +143,14 @@ pub(super) fn lost(error: io::Error) -> String {
 
 impl BufRead for Link {
     fn fill_buf(&mut self) -> io::Result<&[u8]> {
-        while self.0.input().is_empty() {
-            if self.0.poll()?.is_none() {
-                self.0.wait(Duration::MAX)?;
-            }
+        if self.outgoing.input().is_empty() {
+            self.read_more()?;
         }
-        Ok(self.0.input())
+        Ok(self.outgoing.input())
     }
 
     fn consume(&mut self, count: usize) {
-        self.0.consume(count);
+        self.outgoing.consume(count);
     }
 }
 

@@ -1,10 +1,11 @@
 //! The program under the names `redis-cli` and `valkey-cli`, for health checks and for a look into
 //! a container. It sends commands and prints their replies, with the output and the exit codes of
-//! redis-cli 7.2. It has none of the special modes, such as `--cluster`.
+//! redis-cli 7.2. Its only special modes make and restore a `backup`.
 //!
 //! `options` reads the command line, `link` talks to one node, `value` parses a reply, and `show`
 //! formats it. This file follows redirections and decides what is printed.
 
+pub mod backup;
 mod link;
 mod options;
 mod show;
@@ -12,6 +13,7 @@ mod value;
 
 use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use self::link::Link;
 use self::options::{Options, Request};
@@ -49,6 +51,10 @@ pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
         }
         Ok(Request::Send(options, command)) => Session::new(*options).run_arguments(command),
         Ok(Request::Probe(options)) => probe(&options),
+        Ok(Request::Backup(options, job)) => match job.run(&options) {
+            Ok(report) => print(format!("{report}\n").as_bytes()),
+            Err(message) => Err(message.into()),
+        },
         Err(message) => Err(message.into()),
     };
     match ended {
@@ -217,7 +223,7 @@ impl Session {
     }
 
     fn link(&mut self) -> Result<&mut Link, String> {
-        let link = self.link.take().map_or_else(|| Link::open(&self.options), Ok)?;
+        let link = self.link.take().map_or_else(|| Link::open(&self.options, Duration::MAX), Ok)?;
         Ok(self.link.insert(link))
     }
 }

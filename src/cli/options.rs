@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::backup::{Job, Settings};
 use super::show::Style;
 use crate::config::version::{REDIS_VERSION, VERSION};
 use crate::io::tls::ClientSettings;
@@ -40,9 +41,17 @@ standard input, one on each line.
     --insecure                       accept any certificate
   --readyz             ask /readyz on the http-port that -p names, and exit with
                        code 1 unless the node is ready
+  --cluster backup HOST:PORT FOLDER
+                       save one moment of a cluster, a group or one server:
+    --cluster-keep COUNT     add a backup to FOLDER, and keep only the newest ones
+    --cluster-wait SECONDS   how long to try again (default: 600)
+  --cluster restore HOST:PORT FOLDER | FILE ...
+                       write a backup, or snapshots, to an empty standalone-port
+                       or server:
+    --cluster-users, --cluster-directives   also restore these shared items
 
-This is the client in redis-rust. For --cluster, --scan, --pipe and the other
-modes, use the client of Redis or Valkey.
+This is the client in redis-rust. For the rest of --cluster, for --scan, --pipe
+and the other modes, use the client of Redis or Valkey.
 ";
 
 const PASSWORD_WARNING: &str = "Warning: Using a password with '-a' or '-u' option on the command \
@@ -56,8 +65,10 @@ pub(super) enum Request {
     Send(Box<Options>, Vec<Vec<u8>>),
     /// The answer of `/readyz`. Docker cannot probe with HTTP, and the image has no other client.
     Probe(Box<Options>),
+    Backup(Box<Options>, Job),
 }
 
+#[derive(Clone)]
 pub(super) struct Options {
     /// What messages call the server.
     pub(super) server: &'static str,
@@ -80,12 +91,14 @@ pub(super) struct Options {
     /// How often the command is sent. A negative number means for ever.
     pub(super) repeat: i64,
     pub(super) interval: Duration,
+    pub(super) backup: Settings,
 }
 
 impl Request {
     /// The error is a message for the user.
     pub(super) fn parse(name: &str, mut args: &[Vec<u8>]) -> Result<Request, String> {
         let mut options = Options::new(if name.contains("valkey") { "Valkey" } else { "Redis" });
+        let mut job = None;
         while let Some((option, rest)) = args.split_first().filter(|it| it.0.starts_with(b"-")) {
             args = match (&*String::from_utf8_lossy(option), rest) {
                 ("--help", _) | ("-h", []) => {
@@ -94,6 +107,11 @@ impl Request {
                 ("-v" | "--version", _) => {
                     let line = format!("{name} {REDIS_VERSION} (redis-rust {VERSION})\n");
                     return Ok(Request::Print(line));
+                }
+                ("--cluster", _) => {
+                    let count = rest.iter().take_while(|word| !word.starts_with(b"-")).count();
+                    job = Some(options.parse_job(&rest[..count])?);
+                    &rest[count..]
                 }
                 (flag, _) if options.set_flag(flag) => rest,
                 (option, [value, rest @ ..]) => options.set(option, value).map(|()| rest)?,
@@ -114,7 +132,11 @@ impl Request {
         }
         let inherited = || ["VALKEYCLI_AUTH", "REDISCLI_AUTH"].into_iter().find_map(env::var_os);
         options.password = options.password.or_else(|| inherited().map(OsStringExt::into_vec));
-        Ok(Request::Send(Box::new(options), args.to_vec()))
+        match (job, args) {
+            (None, _) => Ok(Request::Send(Box::new(options), args.to_vec())),
+            (Some(job), []) => Ok(Request::Backup(Box::new(options), job)),
+            (Some(_), _) => Err("Option --cluster takes no command.".to_owned()),
+        }
     }
 }
 
@@ -140,7 +162,35 @@ impl Options {
             reads_last_argument: false,
             repeat: 1,
             interval: Duration::ZERO,
+            backup: Settings::default(),
         }
+    }
+
+    /// Reads the words after `--cluster`, and applies their address.
+    fn parse_job(&mut self, words: &[Vec<u8>]) -> Result<Job, String> {
+        let path = |word: &Vec<u8>| PathBuf::from(OsStr::from_bytes(word));
+        let job = match words {
+            [mode, _, folder] if mode == b"backup" => Job::Save(path(folder)),
+            [mode, _, _, ..] if mode == b"restore" => {
+                Job::Restore(words[2..].iter().map(path).collect())
+            }
+            _ => {
+                return Err(
+                    "This client has only --cluster backup HOST:PORT FOLDER and --cluster \
+                            restore HOST:PORT FOLDER."
+                        .to_owned(),
+                );
+            }
+        };
+        self.set_uri(&format!("redis://{}", String::from_utf8_lossy(&words[1])))?;
+        Ok(job)
+    }
+
+    /// The options for a connection of the client's own to this address.
+    pub(super) fn for_node(&self, host: &str, port: u16, connect_timeout: Duration) -> Options {
+        let (host, db) = (host.to_owned(), "0".to_owned());
+        let connect_timeout = self.connect_timeout.min(connect_timeout);
+        Options { host, port, socket: None, connect_timeout, db, uses_resp3: false, ..self.clone() }
     }
 
     /// Applies an option without a value. Returns false for any other option.
@@ -157,6 +207,8 @@ impl Options {
             "--readyz" => self.probes = true,
             "--tls" => self.uses_tls = true,
             "--insecure" => self.tls.trusts_any_server = true,
+            "--cluster-users" => self.backup.restores_users = true,
+            "--cluster-directives" => self.backup.restores_directives = true,
             _ => return false,
         }
         true
@@ -179,6 +231,8 @@ impl Options {
             }
             "-r" => self.repeat = number(text, "repeat count")?,
             "-i" => self.interval = seconds(text, "interval")?,
+            "--cluster-keep" => self.backup.keep = Some(number(text, "number of backups")?),
+            "--cluster-wait" => self.backup.wait = Some(seconds(text, "time to wait")?),
             "--cacert" => self.tls.files.ca_file = path(),
             "--cacertdir" => self.tls.files.ca_directory = path(),
             "--cert" => self.tls.files.client.certificate = path(),

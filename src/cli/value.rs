@@ -27,6 +27,24 @@ impl Value {
     pub(super) fn read(input: &mut impl BufRead) -> io::Result<Value> {
         read_value(input, 0)
     }
+
+    /// The bytes of a string, or the digits of an integer.
+    pub(super) fn bytes(&self) -> Option<&[u8]> {
+        match self {
+            Value::Text(bytes) | Value::Bulk(bytes) | Value::Integer(bytes) => Some(bytes),
+            _ => None,
+        }
+    }
+
+    /// Like [`Value::bytes`], but empty for other replies.
+    pub(super) fn text(&self) -> String {
+        String::from_utf8_lossy(self.bytes().unwrap_or_default()).into_owned()
+    }
+
+    /// The elements of an array. Other replies have none.
+    pub(super) fn items(&self) -> &[Value] {
+        if let Value::Array(items) = self { items } else { &[] }
+    }
 }
 
 fn read_value(input: &mut impl BufRead, depth: usize) -> io::Result<Value> {

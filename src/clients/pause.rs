@@ -1,5 +1,7 @@
-//! Pauses of clients: CLIENT PAUSE, and the pauses during a shutdown, a failover or a slot
-//! migration.
+//! Pauses of clients: CLIENT PAUSE, and the pauses during a shutdown, a failover, a backup or a
+//! slot migration.
+
+use super::ClientId;
 
 /// Which commands a pause delays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +19,8 @@ pub enum PauseBy {
     /// A shutdown that waits for replicas.
     Shutdown,
     Failover,
+    /// The start of a backup of several shards.
+    Backup,
     /// The end of a slot migration from this node.
     Migration,
 }
@@ -27,7 +31,9 @@ pub struct Pause {
     /// The strictest mode of all pauses. Every request reads it.
     mode: Option<PauseMode>,
     /// The mode and the end of each pause, by [`PauseBy`].
-    pauses: [Option<(PauseMode, u64)>; 4],
+    pauses: [Option<(PauseMode, u64)>; 5],
+    /// The client that has started the last pause for a backup.
+    backup_client: ClientId,
 }
 
 impl Pause {
@@ -38,6 +44,17 @@ impl Pause {
         let (old_mode, old_until_ms) = pause.unwrap_or((mode, until_ms));
         *pause = Some((old_mode.max(mode), old_until_ms.max(until_ms)));
         self.update_mode();
+    }
+
+    /// Pauses writes for the backup of `client`.
+    pub fn start_backup(&mut self, client: ClientId, until_ms: u64) {
+        self.backup_client = client;
+        self.start(PauseBy::Backup, PauseMode::Write, until_ms);
+    }
+
+    /// The client for whose backup writes are paused.
+    pub fn backup_client(&self) -> Option<ClientId> {
+        self.pauses[PauseBy::Backup as usize].and(Some(self.backup_client))
     }
 
     /// Ends a pause. Returns whether there was one.
@@ -60,7 +77,13 @@ impl Pause {
     /// Returns the origin, the mode and the end of the strictest pause. Among equally strict
     /// pauses, the last one to end is returned.
     pub fn strictest(&self) -> Option<(PauseBy, PauseMode, u64)> {
-        let origins = [PauseBy::Command, PauseBy::Shutdown, PauseBy::Failover, PauseBy::Migration];
+        let origins = [
+            PauseBy::Command,
+            PauseBy::Shutdown,
+            PauseBy::Failover,
+            PauseBy::Backup,
+            PauseBy::Migration,
+        ];
         let pauses = origins.into_iter().filter_map(|by| Some((by, self.pauses[by as usize]?)));
         pauses.max_by_key(|&(_, pause)| pause).map(|(by, (mode, until_ms))| (by, mode, until_ms))
     }

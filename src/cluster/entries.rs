@@ -7,10 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::bounds::Bounds;
 use crate::base::{bounds, format};
-use crate::cluster::slot_states::SlotEntry;
+use crate::cluster::slot_states::{SlotEntry, to_set};
 use crate::cluster::{Import, KeyNames, Leaving, NodeId, Nodes, ShardId, SlotStates};
-use crate::keyspace::Slot;
+use crate::keyspace::{Slot, SlotSet};
 use crate::shard::{Position, Term};
+use crate::slot_map::{Keys, Kind, Record};
 
 /// The beginning of an entry's text.
 const PREFIX: &[u8] = b"shard-entry ";
@@ -74,6 +75,34 @@ pub struct Entries {
 /// Whether the argument of a PING is an entry.
 pub fn is_entry(text: &[u8]) -> bool {
     text.starts_with(PREFIX)
+}
+
+/// The slots whose keys in a snapshot were visible to clients. All other keys were hidden.
+pub struct SnapshotSlots {
+    /// The shard has all keys of these slots.
+    pub whole: SlotSet,
+    /// The keys of these slots were moving one by one, so another shard may have some of them.
+    pub open: SlotSet,
+}
+
+impl SnapshotSlots {
+    /// Reads an entry of a snapshot. Returns `None` if the entry says nothing about any slot.
+    pub fn parse(text: &[u8]) -> Result<Option<SnapshotSlots>, format::Error> {
+        let (shard, entry) = Entry::parse(text, EntrySource::Files, 0)?;
+        let Entry::Slots(SlotEntry { records, .. }) = entry else { return Ok(None) };
+        if records.iter().all(|(_, record)| *record == Record::EMPTY) {
+            return Ok(None);
+        }
+        let is_taken = |record: &Record<ShardId>| {
+            record.stamp().is_some()
+                && record.version.is_some_and(|it| it.owner == shard && it.kind == Kind::Take)
+        };
+        let whole = records.select(|it| is_taken(it) && it.migrating_to().is_none());
+        let open = records.select(|it| {
+            is_taken(it) && it.migrating_to().is_some() || matches!(it.keys, Keys::Importing { .. })
+        });
+        Ok(Some(SnapshotSlots { whole: to_set(&whole), open: to_set(&open) }))
+    }
 }
 
 impl Entries {

@@ -4,6 +4,7 @@ use crate::aof::Status;
 use crate::base::limits::NODE_NAME_BYTES_MAX;
 use crate::base::text::split_args;
 use crate::clients::client::{Acks, ClientFlags, Deadline};
+use crate::clients::pause::PauseBy;
 use crate::cluster::NodeId;
 use crate::core::Task;
 use crate::dispatch::Context;
@@ -15,6 +16,10 @@ use crate::replication::{Ack, OWN_CAPABILITY, Options, PsyncRequest};
 use crate::resp::Error;
 use crate::shard::Term;
 use crate::snapshot::Contents;
+
+/// A backup that is killed delays writes and snapshots at most for these times.
+const BACKUP_PAUSE_MS: u64 = 1000;
+const BACKUP_RESERVATION_S: u64 = 5;
 
 pub fn sync(ctx: &mut Context<'_>) -> Result<(), Error> {
     synchronize(ctx, None, false)
@@ -94,11 +99,42 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
             // Only replicas answer GETACK, and only to their primary (`server/primary_link.rs`).
             // Other clients get no reply.
             b"getack" => return Ok(()),
+            b"backup" => backup(ctx, value)?,
             name => set_option(ctx.core.replication.options_mut(ctx.client.id), name, value)?,
         }
     }
     ctx.client.reply.ok();
     Ok(())
+}
+
+/// REPLCONF BACKUP RESERVE | PAUSE | RESUME, for `cli/backup/moment.rs`. CLIENT PAUSE would not do,
+/// because all clients share that pause, and nobody learns whether it has lasted.
+fn backup(ctx: &mut Context<'_>, step: &[u8]) -> Result<(), Error> {
+    let later = |why: &str| Err(Error::Custom(format!("TRYAGAIN {why}").into()));
+    let core = &mut *ctx.core;
+    if !core.has_whole_data() {
+        return later("A script is running");
+    }
+    let pausing = core.clients.pause().backup_client();
+    let is_busy = !core.snapshots.is_idle() || core.replication.awaits_snapshot();
+    match step.to_ascii_lowercase().as_slice() {
+        b"reserve" | b"pause" if pausing.is_some() => return later("Another backup is beginning"),
+        b"reserve" => core.snapshots.reserve(core.now.seconds() + BACKUP_RESERVATION_S),
+        b"pause" if is_busy => {}
+        b"pause" => {
+            core.clients.pause_mut().start_backup(ctx.client.id, core.now.ms() + BACKUP_PAUSE_MS);
+            core.update_expire_mode();
+        }
+        b"resume" if pausing == Some(ctx.client.id) => {
+            core.clients.pause_mut().end(PauseBy::Backup);
+            core.snapshots.reserve(0);
+            core.tasks.push(Task::Unpaused);
+            return Ok(());
+        }
+        b"resume" => return later("The pause for this backup has ended too early"),
+        _ => return Err(Error::Syntax),
+    }
+    if is_busy { later("Another snapshot is being written") } else { Ok(()) }
 }
 
 fn set_option(options: &mut Options, option: &[u8], value: &[u8]) -> Result<(), Error> {

@@ -5,6 +5,7 @@
 //! A target repairs lengths, checksums and signatures, so that the fuzzer gets past them.
 
 mod aof;
+mod backup;
 mod bench;
 mod bus;
 mod certificates;
@@ -56,6 +57,7 @@ targets! {
     rdb::restore from rdb::restore_seeds,
     rdb::rdb from rdb::file_seeds,
     aof::aof from aof::seeds,
+    backup::backup from backup::seeds,
     bus::packets from bus::packet_seeds,
     bus::cluster from bus::cluster_seeds,
     bus::nodes_conf from bus::file_seeds,

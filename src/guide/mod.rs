@@ -7,10 +7,11 @@
 //! | [`moving`] | data from Redis and Valkey, and the way back |
 //! | [`containers`] | the image, its `redis-cli`, Compose, and a cluster in Kubernetes |
 //! | [`streams`] | idempotent XADD, released entries, deletion after all groups |
-//! | [`persistence`] | snapshots, the append-only file, backups |
+//! | [`persistence`] | snapshots, the append-only file |
+//! | [`backup`] | one moment of all shards, restored into any shape |
 //! | [`replication`] | replicas, and their links |
 //! | [`group`] | three nodes that take over without Sentinel |
-//! | [`cluster`] | create a cluster, failover, restore its backup |
+//! | [`cluster`] | create a cluster, failover |
 //! | [`autopilot`] | a cluster that forms, grows, balances and heals by itself |
 //! | [`shards`] | a cluster that loses no acknowledged write |
 //! | [`migration`] | whole slots move in the background |
@@ -40,6 +41,9 @@ pub mod streams {}
 
 #[doc = include_str!("persistence.md")]
 pub mod persistence {}
+
+#[doc = include_str!("backup.md")]
+pub mod backup {}
 
 #[doc = include_str!("replication.md")]
 pub mod replication {}

@@ -1,5 +1,5 @@
 //! Writes keys as the commands that create them (Redis: rewriteAppendOnlyFileRio), for a base of
-//! the append-only file and for a slot migration. `rdb::writer` calls it for each record.
+//! the append-only file, for a slot migration, and for the restore of a backup.
 
 use crate::base::numbers::write_double;
 use crate::data::listpack::Element;

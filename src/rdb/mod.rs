@@ -4,7 +4,7 @@
 //! data that has arrived.
 
 pub mod check;
-mod commands;
+pub mod commands;
 pub mod dump;
 mod hash;
 mod length;

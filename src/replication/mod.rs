@@ -65,6 +65,7 @@ pub use self::handshake::OWN_CAPABILITY;
 pub use self::partial_or_full_sync::PsyncRequest;
 pub use self::primary_link::Connected;
 use self::primary_link::PrimaryLink;
+pub use self::receive_snapshot::{Frame, Framing};
 pub use self::role::NewRole;
 use self::send_snapshot::SharedSnapshot;
 pub use self::session::{Ack, Options, Round, Session, Unsent};

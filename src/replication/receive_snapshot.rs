@@ -24,7 +24,7 @@ use crate::snapshot::Paths;
 const MARK_BYTES: usize = 40;
 
 /// Finds the beginning and the end of the snapshot in the input.
-pub(super) enum Framing {
+pub enum Framing {
     Header,
     /// The number of missing bytes of a snapshot with a known length.
     Counted(u64),
@@ -34,7 +34,7 @@ pub(super) enum Framing {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Frame<'i> {
+pub enum Frame<'i> {
     /// The snapshot begins. It has this length in bytes, if the primary knows the length.
     Begin(Option<u64>),
     Data(&'i [u8]),
@@ -44,7 +44,7 @@ pub(super) enum Frame<'i> {
 impl Framing {
     /// Takes the next frame from the start of `input`. Returns `None` if more bytes must arrive,
     /// and after the end. The error is for the server log.
-    pub(super) fn next<'i>(&mut self, input: &mut &'i [u8]) -> Result<Option<Frame<'i>>, String> {
+    pub fn next<'i>(&mut self, input: &mut &'i [u8]) -> Result<Option<Frame<'i>>, String> {
         let data_bytes = match self {
             Framing::Header => return self.take_header(input),
             Framing::Complete => return Ok(None),

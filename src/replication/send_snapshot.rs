@@ -176,6 +176,7 @@ impl Replication {
         let is_due = !(config.repl_diskless_sync && takes_streams)
             || enough > 0 && group().count() >= enough
             || group().any(|session| session.silent_s(now_ms) >= delay_s)
+            || group().any(|session| session.options.snapshot_only)
             || self.awaits_no_replica(env);
         is_due.then_some((wanted, is_streamed))
     }

@@ -86,8 +86,10 @@ impl EventLoop {
             let _ = core.start_snapshot(Purpose::Save);
         }
         self.start_wanted_save(core);
-        core.snapshots
-            .set_awaited(core.replication.awaits_snapshot() || core.aof.awaits_snapshot());
+        let is_awaited = core.replication.awaits_snapshot()
+            || core.aof.awaits_snapshot()
+            || core.snapshots.is_reserved(core.now.seconds());
+        core.snapshots.set_awaited(is_awaited);
     }
 
     /// Begins the load at the start, and loads the first slice. An append-only file is newer than

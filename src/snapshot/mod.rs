@@ -220,8 +220,10 @@ pub struct Snapshots {
     delays_clients: bool,
     /// BGSAVE SCHEDULE
     is_scheduled: bool,
-    /// Whether a replica or the append-only file waits for the next snapshot.
+    /// Whether a replica, a backup or the append-only file waits for the next snapshot.
     is_awaited: bool,
+    /// See [`Snapshots::reserve`].
+    reserved_until_s: u64,
     /// The number in the name of the last temporary file.
     file_number: u64,
     waker: Option<Waker>,
@@ -238,6 +240,7 @@ impl Snapshots {
             delays_clients: false,
             is_scheduled: false,
             is_awaited: false,
+            reserved_until_s: 0,
             file_number: 0,
             waker: None,
             figures: Figures { last_save: now, ..Figures::default() },
@@ -315,7 +318,7 @@ impl Snapshots {
 
     // ---- when a save is due
 
-    /// Notes whether a replica or the append-only file waits for the next snapshot.
+    /// Notes whether a replica, a backup or the append-only file waits for the next snapshot.
     pub fn set_awaited(&mut self, is_awaited: bool) {
         self.is_awaited = is_awaited;
     }
@@ -323,6 +326,17 @@ impl Snapshots {
     /// Whether another snapshot must begin. Then a stream must not wait for a slow reader.
     pub fn is_awaited(&self) -> bool {
         self.is_awaited || self.is_scheduled
+    }
+
+    /// Until this second, save points, automatic rewrites and migrations begin no snapshot. A
+    /// backup needs a moment at which no primary writes one, and a busy cluster may never have it.
+    pub fn reserve(&mut self, until_s: u64) {
+        self.reserved_until_s = until_s;
+    }
+
+    /// Whether a backup waits for the next snapshot.
+    pub fn is_reserved(&self, now_s: u64) -> bool {
+        now_s < self.reserved_until_s
     }
 
     /// BGSAVE SCHEDULE
@@ -351,7 +365,7 @@ impl Snapshots {
                 && since_s > u64::try_from(point.seconds).unwrap_or(0)
         };
         let point = config.save.iter().find(is_reached)?;
-        self.may_try(now_s).then_some(*point)
+        (self.may_try(now_s) && !self.is_reserved(now_s)).then_some(*point)
     }
 
     fn may_try(&self, now_s: u64) -> bool {

@@ -7,6 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use redis_rust::{Config, Handle, Server};
 use tempfile::TempDir;
 
+use crate::backup;
 use crate::common::program::free_port;
 use crate::common::tls::{self, Authority};
 use crate::common::{Client, Reply, config_in, configure, field, wait_for, wait_until};
@@ -106,6 +107,15 @@ fn names(instance: &Reply) -> String {
 fn value(instance: &Reply, name: &str) -> String {
     let texts = instance.texts();
     texts.chunks(2).find(|pair| pair[0] == name).expect("the field exists")[1].clone()
+}
+
+#[test]
+fn a_backup_finds_the_primary() {
+    let (nodes, folder) = (start_group(&[("min-replicas-to-ack", "1")]), TempDir::new().unwrap());
+    nodes[0].connect().expect(&[("SELECT 5", "OK"), ("MSET a 1 b 2", "OK")]);
+    backup::run("backup", nodes[1].handle.addresses()[0].port(), folder.path(), "").unwrap();
+    assert_eq!(field(&mut nodes[1].connect(), "sync_full"), "0");
+    assert!(field(&mut backup::restored(folder.path()).connect(), "db5").starts_with("keys=2,"));
 }
 
 #[test]

@@ -4,6 +4,7 @@
 mod common;
 
 mod access;
+mod backup;
 mod bus;
 mod commands;
 mod databases;

@@ -1,8 +1,9 @@
 //! Our server as a child process, for tests of signals, crashes, the server log and the exit code.
 
 use std::ops::{Deref, DerefMut};
+use std::os::unix::process::CommandExt;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::{fs, io};
 
 pub use harness::process::{Process, exchange, free_port, loopback, signal};
@@ -56,6 +57,15 @@ impl DerefMut for Program {
 fn answers(program: &Process) -> bool {
     let process = format!("process_id:{}\r\n", program.id());
     exchange(program.address(), "INFO server\r\nQUIT\r\n").is_some_and(|it| it.contains(&process))
+}
+
+/// Runs our `redis-cli`. Returns the exit code, standard output and standard error.
+pub fn cli(port: u16, args: &[&str]) -> (i32, String, String) {
+    let mut command = Command::new(PATH);
+    command.arg0("redis-cli").args(["-p", &port.to_string()]).args(args).env_clear();
+    let out = command.stdin(Stdio::null()).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (out.status.code().unwrap(), text(out.stdout), text(out.stderr))
 }
 
 /// The server log of the program that runs in `dir`.

@@ -3,21 +3,10 @@
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
-use std::os::unix::process::CommandExt;
-use std::process::{Command, Stdio};
 
 use crate::common::Node;
-use crate::common::program::{PATH, free_port};
+use crate::common::program::{cli, free_port};
 use crate::common::tls::Authority;
-
-/// Returns the exit code, standard output and standard error.
-fn cli(port: u16, args: &[&str]) -> (i32, String, String) {
-    let mut command = Command::new(PATH);
-    command.arg0("redis-cli").args(["-p", &port.to_string()]).args(args).env_clear();
-    let out = command.stdin(Stdio::null()).output().unwrap();
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (out.status.code().unwrap(), text(out.stdout), text(out.stderr))
-}
 
 #[test]
 fn ping_is_a_health_check() {

@@ -106,6 +106,7 @@ fn pause(core: &Core, fields: &mut Fields) {
         PauseBy::Command => "client_pause",
         PauseBy::Shutdown => "shutdown_in_progress",
         PauseBy::Failover => "failover_in_progress",
+        PauseBy::Backup => "backup_in_progress",
         PauseBy::Migration => "slot_migration_in_progress",
     });
     let actions = pause.map_or("none", |(_, mode, _)| match mode {

@@ -17,7 +17,7 @@ const SYSTEM_AUTHORITIES: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
 /// The TLS options of a client.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ClientSettings {
     /// Only `client`, `ca_file` and `ca_directory` count.
     pub files: Settings,

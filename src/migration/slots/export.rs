@@ -474,7 +474,8 @@ impl Link {
     }
 
     fn begin_snapshot(&mut self, facts: &mut Facts, env: &mut Env<'_>) -> Flow {
-        if !env.snapshots.is_idle() || env.keyspace.is_in_snapshot() {
+        let is_reserved = env.snapshots.is_reserved(env.now.seconds());
+        if !env.snapshots.is_idle() || is_reserved || env.keyspace.is_in_snapshot() {
             return Flow::Continue(());
         }
         let Env { config, now, .. } = *env;
