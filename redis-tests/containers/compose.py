@@ -124,6 +124,9 @@ class Compose:
         for archive in self.folder.glob("images/*.tar"):
             run("docker", "load", "--input", archive)
 
+    def own_steps(self, _):
+        return []
+
     def machine_step(self, changed):
         """Compose has one machine, so nothing can be drained. All its nodes crash instead."""
         return Step("kill all nodes", Project.crash, changed, crashes=True, stops=True)

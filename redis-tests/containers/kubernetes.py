@@ -8,7 +8,7 @@ import shlex
 
 import images
 from deployment import Deployment, Shape, replace_once
-from processes import require, retry, run, start
+from processes import DOCKER_FILES, require, retry, run, start
 from steps import Step
 
 SHAPES = [
@@ -122,6 +122,19 @@ class StatefulSet(Deployment):
         self.kubectl("delete", "pod", node)
         self.wait_for_pods()
 
+    def back_up(self):
+        text, shards = (DOCKER_FILES / "kubernetes-backup.yaml").read_text(), 1
+        if self.shape.kind == "group":
+            text = replace_once(text, "redis-cluster:", "redis-group:")
+            text = replace_once(text, "{name: redis,", "{name: redis-group,")
+        else:
+            shards = self.size // self.shape.growth
+        self.kubectl("apply", "--filename=-", text=text)
+        self.kubectl("create", "job", "backup", "--from=cronjob/redis-backup")
+        retry(self.kubectl, "wait", "job/backup", "--for=condition=Complete")
+        log = self.kubectl("logs", "--selector=job-name=backup")
+        require(f"(shards: {shards}," in log, f"the backup of {self.name} says: {log}")
+
     def logs(self):
         return self.kubectl("logs", f"--selector=app={self.app}", "--prefix", "--tail=-1",
                             "--ignore-errors", check=False)
@@ -153,6 +166,9 @@ class Kubernetes:
             if re.search("(?i)volume('s)? node affinity", json.dumps(pod["status"])):
                 name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
                 run("kubectl", "delete", f"-n={namespace}", f"pvc/data-{name}", f"pod/{name}")
+
+    def own_steps(self, deployments):
+        return [Step("back up", StatefulSet.back_up, deployments)]
 
     def machine_step(self, _):
         return Step("drain a machine", Kubernetes.drain, [self])

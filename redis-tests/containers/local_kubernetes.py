@@ -125,7 +125,7 @@ def volume(folder, number):
                 "values": [f"machine-{each}" for each in choices[number % len(choices)]]}
     affinity = {"required": {"nodeSelectorTerms": [{"matchExpressions": [machines]}]}}
     return {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": f"disk-{number}"},
-            "spec": {"storageClassName": "disks", "capacity": {"storage": "2Gi"},
+            "spec": {"storageClassName": "disks", "capacity": {"storage": "10Gi"},
                      "accessModes": ["ReadWriteOnce"], "local": {"path": str(path)},
                      "nodeAffinity": affinity}}
 

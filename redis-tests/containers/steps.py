@@ -39,6 +39,7 @@ def steps_of(platform):
         Step("lose a primary's volume", Deployment.lose_volume, replicated, crashes=True),
         Step("stop all, start again", Deployment.stop_and_start, changed, stops=True),
         Step("grow on the old volumes", Deployment.grow, replicated),
+        *platform.own_steps(replicated),
     ]
 
 
