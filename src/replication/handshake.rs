@@ -18,7 +18,7 @@ use crate::resp::{Outgoing, write_command};
 /// Tells a primary that the replica runs this program, and reads the snapshots of both families.
 pub const OWN_CAPABILITY: &[u8] = b"redis-rust";
 /// Valkey sends hash fields that expire only to a replica that names at least the version 9.0.
-const VALKEY_VERSION: &[u8] = b"9.1.0";
+pub const VALKEY_VERSION: &[u8] = b"9.1.0";
 
 /// The answer to PSYNC.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -61,7 +61,7 @@ pub use self::backlog::{log_block_bytes, replica_output_limit};
 pub use self::command_stream::{AckReason, FailedCommand};
 use self::failover::Failover;
 pub use self::failover::FailoverRequest;
-pub use self::handshake::OWN_CAPABILITY;
+pub use self::handshake::{OWN_CAPABILITY, VALKEY_VERSION};
 pub use self::partial_or_full_sync::PsyncRequest;
 pub use self::primary_link::Connected;
 use self::primary_link::PrimaryLink;

@@ -17,6 +17,7 @@ use super::node::{Address, Node, field};
 use super::{Error, Result};
 use crate::cli::link::lost;
 use crate::cli::options::Options;
+use crate::replication::{OWN_CAPABILITY, VALKEY_VERSION};
 
 pub(super) struct Primaries {
     controls: Vec<Node>,
@@ -40,6 +41,10 @@ impl Primaries {
         }
         let mut streams = open().collect::<Result<Vec<_>>>()?;
         ask_all(&mut streams, "REPLCONF capa eof rdb-only 1").map_err(with_port_advice)?;
+        for node in &mut streams {
+            // Valkey needs the version for its newest types, and Redis refuses it.
+            let _ = node.call(&[b"REPLCONF", b"capa", OWN_CAPABILITY, b"version", VALKEY_VERSION]);
+        }
         Ok(Primaries { controls, streams })
     }
 
