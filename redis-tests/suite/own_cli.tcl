@@ -117,3 +117,15 @@ with_cluster 2 {} {
         }
     }
 }
+
+foreach peer {redis valkey} {
+    test "a backup of $peer is restored with the expiry of its fields" ours {
+        set source [start_peer $peer {repl-diskless-sync-delay 0}]
+        set target [start_peer ours]
+        set folder [new_dir]
+        $source HSETEX hash PXAT 4102444800000 FIELDS 1 field value
+        exec $::own_cli --cluster backup [$source address] $folder --cluster-wait 0
+        exec $::own_cli --cluster restore [$target address] $folder
+        assert_equal 4102444800000 [$target HPEXPIRETIME hash FIELDS 1 field]
+    }
+}
