@@ -147,8 +147,7 @@ test "guide: a backup of a cluster is restored into the cluster and into one ser
         run_guide $dir $names $restore
         assert_equal world [[node 0] GET hello]
     }
-    with_server {} {
-        run_guide $dir [list 6379 [lindex [r CONFIG GET port] 1]] $files
-        assert_equal world [r GET hello]
-    }
+    set server [start_peer ours]
+    run_guide $dir [list 6379 [$server port]] $files
+    assert_equal world [$server GET hello]
 }
