@@ -18,10 +18,11 @@ use crate::common::{Client, Node, PATIENCE, configure, field, find_field, number
 
 const COUNTERS: usize = 24;
 const LISTS: usize = 200;
+const SECRET: &str = "a secret that is long enough for the bus";
 const LIBRARY: &str = "#!lua name=orders\nredis.register_function('one', function() return 1 end)";
 /// The rights that the guide names.
 const BACKUP_RIGHTS: &str =
-    "+info +dbsize +replconf +psync +cluster|info +cluster|nodes +cluster|slots +cluster";
+    "+info +dbsize +replconf +psync +cluster|info +cluster|nodes +cluster|slots +cluster|shared";
 
 /// Returns all that the client has printed.
 pub fn run(mode: &str, port: u16, path: &Path, options: &str) -> Result<String, String> {
@@ -343,7 +344,7 @@ fn all_connections_use_the_login_and_tls() {
     let (authority, folder) = (Authority::new(), tempdir().unwrap());
     let files = authority.directives();
     let mut directives = Vec::from_iter(files.iter().map(|(name, path)| (*name, &**path)));
-    directives.push(("cluster-secret", "a secret that is long enough for the bus"));
+    directives.push(("cluster-secret", SECRET));
     let (members, target) = (start_cluster(2, &directives), Node::configured(&directives[..3]));
     let protect = |mut admin: Client, rights: &str| {
         let port = free_port();
@@ -383,4 +384,28 @@ fn unsharded_databases_are_saved_and_restored() {
         client.call(&["SELECT", db]);
         assert_eq!(client.run("MGET a b").texts(), [db, db]);
     }
+}
+
+#[test]
+fn users_and_directives_are_restored_only_on_request() {
+    let (cluster, folder) = (start_shards(2, &[("cluster-secret", SECRET)]), tempdir().unwrap());
+    let mut source = Client::connect(standalone(&cluster));
+    assert_eq!(source.call(&["FUNCTION", "LOAD", LIBRARY]).text(), "orders");
+    source.expect(&[
+        ("ACL SETUSER app on >secret ~app:* +@read (+set ~log:*)", "OK"),
+        ("ACL SETUSER former on", "OK"),
+        ("ACL DELUSER former", "(integer) 1"),
+        ("CONFIG SET maxmemory-policy volatile-lru", "OK"),
+    ]);
+    run("backup", cluster.nodes()[1].addresses()[0].port(), folder.path(), "").unwrap();
+    let other = start_shards(1, &[("cluster-secret", SECRET)]);
+    let mut target = Client::connect(standalone(&other));
+    target.expect(&[("ACL SETUSER former on", "OK"), ("ACL SETUSER app >other +@all", "OK")]);
+    let state = |it: &mut Client| (it.ask("ACL LIST"), it.ask("CONFIG GET maxmemory-policy"));
+    let restore = |options| run("restore", standalone(&other).port(), folder.path(), options);
+    let before = state(&mut target);
+    assert!(restore("").unwrap().contains("users were left out"));
+    assert_eq!((state(&mut target), target.run("FCALL one 0").int()), (before, 1));
+    restore("--cluster-users --cluster-directives").unwrap();
+    assert_eq!(state(&mut target), state(&mut source));
 }
