@@ -13,12 +13,12 @@
 //! | `restore.rs` | checks the files and the target, and sends the keys as commands |
 //! | `snapshot.rs` | which keys of a file count |
 //! | `manifest.rs`, `folder.rs` | the files of one backup, and a series of backups |
-//! | `node.rs` | commands and their errors |
+//! | `connection.rs` | commands and their errors |
 
+mod connection;
 mod folder;
 pub mod manifest;
 mod moment;
-mod node;
 mod restore;
 mod save;
 mod snapshot;

@@ -13,22 +13,22 @@
 
 use std::io::BufRead;
 
-use super::node::{Address, Node, field};
+use super::connection::{Address, Connection, field};
 use super::{Error, Result};
 use crate::cli::link::lost;
 use crate::cli::options::Options;
 use crate::replication::{OWN_CAPABILITY, VALKEY_VERSION};
 
 pub(super) struct Primaries {
-    controls: Vec<Node>,
+    controls: Vec<Connection>,
     /// A second connection to each primary, for its snapshot.
-    streams: Vec<Node>,
+    streams: Vec<Connection>,
 }
 
 impl Primaries {
     /// Connects, and fails unless all primaries could begin now. No client is delayed.
     pub(super) fn prepare(options: &Options, addresses: &[Address]) -> Result<Primaries> {
-        let open = || addresses.iter().map(|address| Node::open(options, address.clone()));
+        let open = || addresses.iter().map(|address| Connection::open(options, address.clone()));
         let mut controls = open().collect::<Result<Vec<_>>>()?;
         controls.iter_mut().try_for_each(check_slots)?;
         if controls.len() > 1 {
@@ -49,7 +49,7 @@ impl Primaries {
     }
 
     /// Returns the connections on which the snapshots arrive.
-    pub(super) fn begin(self) -> Result<Vec<Node>> {
+    pub(super) fn begin(self) -> Result<Vec<Connection>> {
         let Primaries { mut controls, mut streams } = self;
         let histories = if controls.len() > 1 {
             let paused = ask_all(&mut controls, "REPLCONF BACKUP PAUSE");
@@ -71,7 +71,7 @@ impl Primaries {
     }
 }
 
-fn check_slots(node: &mut Node) -> Result<()> {
+fn check_slots(node: &mut Connection) -> Result<()> {
     if !node.is_cluster()? {
         return Ok(());
     }
@@ -85,19 +85,19 @@ fn check_slots(node: &mut Node) -> Result<()> {
 }
 
 /// All nodes get the command at once, even if one of them fails.
-fn ask_all(nodes: &mut [Node], line: &str) -> Result<()> {
+fn ask_all(nodes: &mut [Connection], line: &str) -> Result<()> {
     let sent = Vec::from_iter(nodes.iter_mut().map(|node| node.send(line)));
     let replies = nodes.iter_mut().zip(sent).map(|(node, sent)| sent.and_then(|()| node.receive()));
     Vec::from_iter(replies).into_iter().try_for_each(|reply| reply.map(drop))
 }
 
 /// Returns the replication ID of each snapshot.
-fn begin_snapshots(streams: &mut [Node]) -> Result<Vec<String>> {
+fn begin_snapshots(streams: &mut [Connection]) -> Result<Vec<String>> {
     streams.iter_mut().try_for_each(|node| node.send("PSYNC ? -1"))?;
     streams.iter_mut().map(await_snapshot).collect()
 }
 
-fn await_snapshot(node: &mut Node) -> Result<String> {
+fn await_snapshot(node: &mut Connection) -> Result<String> {
     // A node sends empty lines while the snapshot cannot begin.
     while node.link.fill_buf().map(|it| it[0]).map_err(|it| node.transient(lost(it)))? == b'\n' {
         node.link.consume(1);

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use super::connection::Connection;
 use super::manifest::{Item, Kind};
-use super::node::Node;
 use super::snapshot::{self, Content};
 use super::{Error, Result, at, folder};
 use crate::cli::options::Options;
@@ -27,7 +27,7 @@ pub(super) fn run(options: &Options, paths: &[PathBuf]) -> Result<String> {
     backup.write(&mut target, options).map_err(|error| error.with(advice))
 }
 
-fn check(options: &Options, paths: &[PathBuf]) -> Result<(Backup, Node)> {
+fn check(options: &Options, paths: &[PathBuf]) -> Result<(Backup, Connection)> {
     // Reading may take minutes. A wrong target is refused before that, and checked again after it.
     open_target(options)?;
     let (backup, mut target) = (Backup::read(paths)?, open_target(options)?);
@@ -38,8 +38,8 @@ fn check(options: &Options, paths: &[PathBuf]) -> Result<(Backup, Node)> {
     Ok((backup, target))
 }
 
-fn open_target(options: &Options) -> Result<Node> {
-    let mut target = Node::first(options)?;
+fn open_target(options: &Options) -> Result<Connection> {
+    let mut target = Connection::first(options)?;
     if target.is_cluster()? {
         let why = "This is the ordinary port of a cluster. A restore needs its standalone-port.";
         return Err(target.fatal(why));
@@ -97,7 +97,7 @@ impl Backup {
         })
     }
 
-    fn write(&self, target: &mut Node, options: &Options) -> Result<String> {
+    fn write(&self, target: &mut Connection, options: &Options) -> Result<String> {
         // If the shards had different versions of a library, the shared one wins.
         let shared = self.items_of(Kind::Library).filter_map(|(_, code)| code);
         for code in self.libraries.iter().map(Vec::as_slice).chain(shared) {
@@ -121,7 +121,7 @@ impl Backup {
         Ok(report)
     }
 
-    fn write_keys(&self, target: &mut Node) -> Result<Tally> {
+    fn write_keys(&self, target: &mut Connection) -> Result<Tally> {
         let mut pipeline = Pipeline { target, batch: Vec::new(), commands: 0, failure: None };
         let mut tally = Tally { started_ms: clock::unix_ms(), expired: 0, by_lifetime: [0; 65] };
         let mut selected = None;
@@ -145,7 +145,7 @@ impl Backup {
     }
 
     /// A target that evicts keys, or loses them in a failover, has replied with no error.
-    fn check_count(&self, target: &mut Node, tally: &Tally) -> Result<()> {
+    fn check_count(&self, target: &mut Connection, tally: &Tally) -> Result<()> {
         let mut found = 0u64;
         for db in &self.databases {
             target.ask(&format!("SELECT {db}"))?;
@@ -161,7 +161,7 @@ impl Backup {
         Ok(())
     }
 
-    fn write_directives(&self, target: &mut Node) -> Result<()> {
+    fn write_directives(&self, target: &mut Connection) -> Result<()> {
         let pairs = self.items_of(Kind::Directive).filter_map(|(name, value)| Some([name, value?]));
         let words = Vec::from_iter([&b"CONFIG"[..], b"SET"].into_iter().chain(pairs.flatten()));
         if words.len() > 2 {
@@ -170,7 +170,7 @@ impl Backup {
         Ok(())
     }
 
-    fn write_users(&self, target: &mut Node, own_name: &[u8]) -> Result<()> {
+    fn write_users(&self, target: &mut Connection, own_name: &[u8]) -> Result<()> {
         let mut users = Vec::from_iter(self.items_of(Kind::User));
         // The user of this connection may lose the right to go on.
         users.sort_by_key(|&(name, _)| name == own_name);
@@ -224,7 +224,7 @@ fn bits(number: u64) -> usize {
 
 /// Sends commands in batches, also within one large value. Each element is a command.
 struct Pipeline<'a> {
-    target: &'a mut Node,
+    target: &'a mut Connection,
     batch: Vec<u8>,
     commands: usize,
     /// No batch is sent after a failure.

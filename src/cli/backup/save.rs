@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
+use super::connection::{Address, Connection, field};
 use super::folder::{Draft, Series, snapshot_path};
 use super::manifest::{Item, Manifest};
 use super::moment::Primaries;
-use super::node::{Address, Node, field};
 use super::snapshot::check_coverage;
 use super::{Error, Result, at};
 use crate::base::limits::SLOTS;
@@ -34,7 +34,7 @@ const HOPS_MAX: usize = 8;
 
 pub(super) fn run(options: &Options, folder: &Path) -> Result<String> {
     // A wrong address is not worth any wait.
-    Node::first(options)?.is_cluster()?;
+    Connection::first(options)?.is_cluster()?;
     let series = options.backup.keep.map(|keep| Series::open(folder, keep)).transpose()?;
     let folder = series.as_ref().map_or_else(|| folder.to_owned(), Series::next_folder);
     let draft = Draft::create(&folder)?;
@@ -71,18 +71,18 @@ fn save_patiently(options: &Options, draft: &Draft<'_>) -> Result<Manifest> {
 }
 
 fn prepare(options: &Options) -> Result<(Primaries, Vec<Item>)> {
-    let mut first = Node::first(options)?;
+    let mut first = Connection::first(options)?;
     let addresses = match first.is_cluster()? {
         true => owners_of_slots(&mut first)?,
         false => vec![primary_of(first, options)?],
     };
     let primaries = Primaries::prepare(options, &addresses)?;
     // Each change of a shared item begins at the owner of slot 0.
-    Ok((primaries, shared_items(&mut Node::open(options, addresses[0].clone())?)?))
+    Ok((primaries, shared_items(&mut Connection::open(options, addresses[0].clone())?)?))
 }
 
 /// The primaries in the order of their first slots.
-fn owners_of_slots(node: &mut Node) -> Result<Vec<Address>> {
+fn owners_of_slots(node: &mut Connection) -> Result<Vec<Address>> {
     let parse = |range: &Value| {
         let [first, last, owner, ..] = range.items() else { return None };
         let [host, port, ..] = owner.items() else { return None };
@@ -101,19 +101,19 @@ fn owners_of_slots(node: &mut Node) -> Result<Vec<Address>> {
     if slots.len() == SLOTS { Ok(owners) } else { Err(node.transient("Some slots have no owner")) }
 }
 
-fn primary_of(mut node: Node, options: &Options) -> Result<Address> {
+fn primary_of(mut node: Connection, options: &Options) -> Result<Address> {
     for _ in 0..HOPS_MAX {
         let info = node.ask("INFO replication")?.text();
         if field(&info, "role") == "master" {
             return Ok(node.address);
         }
         let Ok(port @ 1..) = field(&info, "master_port").parse::<u16>() else { break };
-        node = Node::open(options, (field(&info, "master_host").to_owned(), port))?;
+        node = Connection::open(options, (field(&info, "master_host").to_owned(), port))?;
     }
     Err(node.transient("The node knows no primary"))
 }
 
-fn shared_items(node: &mut Node) -> Result<Vec<Item>> {
+fn shared_items(node: &mut Connection) -> Result<Vec<Item>> {
     let unknown = ["ERR unknown", "cluster support disabled"];
     let list = match node.ask("CLUSTER SHARED LIST") {
         Err(error) if unknown.iter().any(|it| error.words().contains(it)) => return Ok(Vec::new()),
@@ -131,7 +131,7 @@ fn shared_items(node: &mut Node) -> Result<Vec<Item>> {
 }
 
 /// Returns the checksums of the files.
-fn download_all(streams: Vec<Node>, folder: &Path) -> Result<Vec<String>> {
+fn download_all(streams: Vec<Connection>, folder: &Path) -> Result<Vec<String>> {
     let paths = Vec::from_iter((0..streams.len()).map(|shard| snapshot_path(folder, shard)));
     let threads = streams.into_iter().zip(paths.clone()).map(|(node, path)| {
         Thread::named("backup").run(move || download(node, &path)).map_err(at(folder))
@@ -143,7 +143,7 @@ fn download_all(streams: Vec<Node>, folder: &Path) -> Result<Vec<String>> {
     Ok(checksums)
 }
 
-fn download(mut node: Node, path: &Path) -> Result<String> {
+fn download(mut node: Connection, path: &Path) -> Result<String> {
     let mut file = File::create_new(path).map_err(at(path))?;
     let (mut framing, mut digest) = (Framing::Header, Sha256::new());
     loop {

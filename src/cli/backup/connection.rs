@@ -18,20 +18,23 @@ const FATAL_CODES: [&str; 4] = ["ERR", "NOAUTH", "NOPERM", "DENIED"];
 /// A host and a port.
 pub(super) type Address = (String, u16);
 
-pub(super) struct Node {
+pub(super) struct Connection {
     pub(super) address: Address,
     pub(super) link: Link,
 }
 
-impl Node {
-    pub(super) fn open(options: &Options, address: Address) -> Result<Node> {
+impl Connection {
+    pub(super) fn open(options: &Options, address: Address) -> Result<Connection> {
         let options = options.for_node(&address.0, address.1, CONNECT_TIMEOUT);
-        Ok(Node { address, link: Link::open(&options, SILENCE_MAX).map_err(Error::Transient)? })
+        Ok(Connection {
+            address,
+            link: Link::open(&options, SILENCE_MAX).map_err(Error::Transient)?,
+        })
     }
 
     /// Connects to the node that the user has named.
-    pub(super) fn first(options: &Options) -> Result<Node> {
-        Node::open(options, (options.host.clone(), options.port))
+    pub(super) fn first(options: &Options) -> Result<Connection> {
+        Connection::open(options, (options.host.clone(), options.port))
     }
 
     pub(super) fn transient(&self, why: impl Display) -> Error {
