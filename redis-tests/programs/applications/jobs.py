@@ -31,7 +31,7 @@ task = app.task(job, name="job")
 def produce(name):
     queue = rq.Queue(connection=redis.from_url(URL))
     for number in range(10_000):
-        time.sleep(0.1)
+        time.sleep(0.25)
         try:
             if name == "celery":
                 task.delay(name, number)

@@ -95,7 +95,7 @@ class Test:
 
     def jobs(self, name, state):
         path = self.folder / f"{name}.{state}"
-        return path.read_text().split() if path.exists() else []
+        return [int(word) for word in path.read_text().split()] if path.exists() else []
 
     def supervise(self):
         """Starts each worker that has ended, as systemd or Kubernetes would."""
@@ -133,7 +133,7 @@ class Test:
     def drain(self, may_lose_one=()):
         accepted = {name: set(self.jobs(name, "accepted")) for name in QUEUES}
         # The queues keep their order, so a job that is missing after this wait is not just late.
-        self.wait_for_all(lambda name: set(self.jobs(name, "done")[-1:]) - accepted[name], "later jobs")
+        self.wait_for_all(lambda name: max(self.jobs(name, "done")) > max(accepted[name]), "later jobs")
         for name in QUEUES:
             def lost():
                 return len(accepted[name] - set(self.jobs(name, "done")))
