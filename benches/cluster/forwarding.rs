@@ -1,4 +1,5 @@
-//! The cost of the standalone port, beside a direct request and a proxy. All servers share one core.
+//! The cost of the standalone port, beside a direct request and a proxy. All servers share one
+//! core.
 
 use bench::{Options, Result, Rows, Server, Spec, Subcommand, Table, rounds};
 use harness::process::free_port;

@@ -102,7 +102,7 @@ pub enum Blocked {
     Forwarded,
     /// The same, and the request is one that waits there, such as BLPOP.
     OnOwner,
-    /// The client is a link, whose next request waits until its replies are sent.
+    /// The next request of a link, or the next forwarded request, waits until the output is sent.
     Draining,
     /// The client's script is busy or in the debugger while other clients are served.
     Script,

@@ -1,7 +1,7 @@
 //! The limits of clients: `client-output-buffer-limit`, `maxmemory-clients`, `timeout`, and the
 //! size of the reply buffer. `memory/` also evicts clients here, when the whole process is full.
 
-use super::client::ClientFlags;
+use super::client::{Blocked, ClientFlags};
 use super::{Client, Clients, CloseReason, Env};
 use crate::base::alloc;
 use crate::base::limits::{
@@ -99,7 +99,7 @@ impl Client {
         let timeout_ms = config.timeout as u64 * 1000;
         let listens = ClientFlags::MONITOR | ClientFlags::PUBSUB | ClientFlags::REPLICA;
         let is_exempt = self.is(listens | ClientFlags::IMPORTER | ClientFlags::FORWARDED)
-            || self.blocked.is_some();
+            || !matches!(self.blocked, None | Some(Blocked::Draining));
         timeout_ms > 0 && !is_exempt && now_ms.saturating_sub(self.active_ms) > timeout_ms
     }
 

@@ -18,6 +18,8 @@ pub struct Link {
     pub slots: Option<i64>,
     /// Whether the entry has sent the scripts that it has.
     pub has_scripts: bool,
+    /// The section is full when the link has had this much output, in bytes.
+    pub output_max: u64,
 }
 
 /// What happens to the remaining requests of a section.
@@ -44,7 +46,14 @@ impl Client {
         let link = self.link.get_or_insert_with(|| {
             self.name = Some(b"forwarding-link"[..].into());
             let (address, verdict) = (String::new(), Verdict::Runs);
-            Box::new(Link { login, address, verdict, slots: None, has_scripts: false })
+            Box::new(Link {
+                login,
+                address,
+                verdict,
+                slots: None,
+                has_scripts: false,
+                output_max: 0,
+            })
         });
         address.clone_into(&mut link.address);
         link.verdict = user.map_or_else(Verdict::Denied, |_| Verdict::Runs);

@@ -2,7 +2,7 @@
 //! repetitions. The reply for such a count may not fit in memory.
 
 use crate::dispatch::cursor::parse_range;
-use crate::resp::{Args, Error, Reply};
+use crate::resp::{Args, Error, Overflow, Reply};
 
 /// The greatest count for a client without an output limit. Larger replies would fill the memory of
 /// most machines before anything is sent.
@@ -51,8 +51,8 @@ fn check(count: u64, bytes_max: Option<u64>) -> Result<(), Error> {
     if refused { Err(Error::ValueOutOfRange) } else { Ok(()) }
 }
 
-/// Draws `count` elements. Stops when the output exceeds the client's limit, because the client
-/// will then be closed. Draws nothing if CLIENT REPLY has turned replies off.
+/// Draws `count` elements. Cuts the reply off when the output exceeds the client's limit.
+/// Draws nothing if CLIENT REPLY has turned replies off.
 pub(super) fn repeat(
     reply: &mut Reply,
     count: u64,
@@ -60,10 +60,10 @@ pub(super) fn repeat(
     mut draw: impl FnMut(&mut Reply, usize),
 ) {
     let mut left = count;
-    while left > 0
-        && !reply.muted
-        && bytes_max.is_none_or(|most| (reply.output.pending() as u64) < most)
-    {
+    while left > 0 && !reply.muted {
+        if bytes_max.is_some_and(|most| reply.output.pending() as u64 >= most) {
+            return reply.cut_off(Overflow::OutputLimit);
+        }
         let some = left.min(ELEMENTS_PER_CHECK);
         draw(reply, some as usize);
         left -= some;

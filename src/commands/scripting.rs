@@ -272,7 +272,7 @@ const SCRIPT: &[Command] = &[
         .summary("Caches a script.")
         .syntax("script")
         .since("2.6.0", Group::Scripting)
-        .policy(Policy::AllNodes(Merge::AllSucceeded))
+        .policy(Policy::LoadsScript)
         .complexity("O(N) for N bytes of the script")
         .flags(&[NOSCRIPT, STALE])
         .categories(&[SCRIPTING])

@@ -39,7 +39,7 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// FLUSHDB [ASYNC | SYNC]
 pub fn flushdb(ctx: &mut Context<'_>) -> Result<(), Error> {
     let free = parse_flush(ctx, 1)?;
-    if waits_for_take(ctx, None)? {
+    if waits_for_take(ctx, ctx.core.keyspace.sharding().slot_of_db(ctx.client.db))? {
         return Ok(());
     }
     flush(ctx.core, Some(ctx.client.db), free);

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::links::{Duty, LinkId, Links};
+use super::wire::Receipt;
 use super::{Env, Ticket, is_reachable};
 use crate::clients::ClientId;
 use crate::cluster::NodeIndex;
@@ -55,7 +56,7 @@ impl Feeds {
     }
 
     pub fn on_reply(&mut self, node: NodeIndex, reply: Vec<u8>) {
-        if reply.starts_with(b">") {
+        if Receipt::parse_push(&reply).is_none() {
             self.events.push(reply);
         } else {
             self.feeds.entry(node).and_modify(|feed| feed.awaited_until_ms = 0);

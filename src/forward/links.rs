@@ -205,7 +205,12 @@ impl Links {
     pub fn assign(&mut self, node: NodeIndex) -> Option<(LinkId, Duty)> {
         let pool = self.pool_of_link(node);
         let id = *pool.idle.last()?;
-        let duty = if pool.can_share() { Duty::Shared } else { pool.claimants.pop_front()? };
+        let duty = match pool.can_share() {
+            true => Duty::Shared,
+            // One link stays for ordinary requests, in case the node accepts no further one.
+            false if pool.idle.len() + pool.shared == 1 => return None,
+            false => pool.claimants.pop_front()?,
+        };
         pool.shared += usize::from(duty == Duty::Shared);
         pool.idle.pop();
         self.get(id).expect("an idle link is open").duty = duty;
@@ -307,7 +312,8 @@ impl Links {
         Ok(())
     }
 
-    /// Closes the links that are idle or opening for too long. Returns the nodes of the latter.
+    /// Closes the links that are idle or connecting for too long. Returns the nodes of the latter.
+    /// A login has no timeout, because CLIENT PAUSE delays it.
     pub fn close_old(&mut self, env: &Env<'_>) -> Vec<NodeIndex> {
         let is_older = |since_ms, age_ms| env.now_ms.saturating_sub(since_ms) > age_ms;
         for pool in self.pools.values_mut() {
@@ -321,7 +327,9 @@ impl Links {
         }
         let timeout_ms = env.cluster.settings.node_timeout_ms;
         let late = |(id, connection): (LinkId, &Connection)| match *connection {
-            Connection::Opening { node, since_ms, .. } if is_older(since_ms, timeout_ms) => {
+            Connection::Opening { node, since_ms, ref handshake }
+                if handshake.is_connecting() && is_older(since_ms, timeout_ms) =>
+            {
                 Some((id, node))
             }
             _ => None,

@@ -3,7 +3,7 @@
 //! `dispatch/one_server/` decides where a request goes, and is the owner's end.
 //!
 //! - A *round* is the requests that one client has sent together. The client is blocked until all
-//!   have their replies. A blocked client is not read, and that is all the back-pressure.
+//!   have their replies. A round also waits while its client does not read.
 //! - A request has one *part*, or one for each of its slots or nodes.
 //! - A *section* is the parts of one round for one node.
 //! - A *link* is a connection to the client port of a node. At the end of a turn, an idle link
@@ -37,6 +37,8 @@ mod sessions;
 mod traffic;
 pub mod wire;
 
+use std::collections::BTreeMap;
+
 use self::feeds::Feeds;
 pub use self::join::{Join, Merge, Scan};
 use self::links::Links;
@@ -53,6 +55,11 @@ use crate::io::net::{Connector, Event};
 use crate::io::tls::Tls;
 use crate::keyspace::Sharding;
 use crate::scripting::Scripts;
+
+/// With more unread replies than this, in bytes, the requests of a client wait. For the same
+/// reason, an owner ends a section early. Unlike local replies, forwarded ones share no value with
+/// a key.
+pub const UNREAD_BYTES_MAX: usize = 1024 * 1024;
 
 /// What forwarding reads from the rest of the node.
 pub struct Env<'a> {
@@ -76,6 +83,8 @@ pub struct Forwarding {
     due: Vec<Ticket>,
     /// The clients whose next attempt waits for a new slot table, or for the cron.
     refused: Vec<Ticket>,
+    /// The clients that must read their replies first, by their tokens.
+    draining: BTreeMap<usize, Ticket>,
     /// The tokens of clients that have got output, or are no longer blocked.
     served: Vec<usize>,
     table_version: u64,
@@ -102,6 +111,7 @@ impl Forwarding {
             feeds: Feeds::default(),
             due: Vec::new(),
             refused: Vec::new(),
+            draining: BTreeMap::new(),
             served: Vec::new(),
             table_version: 0,
             next_cron_ms: 0,
@@ -155,6 +165,11 @@ impl Forwarding {
             self.due.push(Ticket::of(client));
         }
         round
+    }
+
+    /// Goes on with the round of a client whose output is sent.
+    pub fn on_drained(&mut self, token: usize) {
+        self.due.extend(self.draining.remove(&token));
     }
 
     /// Notes a write that has run without a link. `myself` is this node.

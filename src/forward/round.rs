@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use super::join::Join;
 use super::wire::{self, Header, Options, Refusal, Tenure};
-use super::{Env, is_reachable};
+use super::{Env, UNREAD_BYTES_MAX, is_reachable};
 use crate::base::limits::{REPLY_CHUNK_BYTES, SLOTS};
 use crate::base::rng::Rng;
 use crate::clients::Client;
@@ -48,7 +48,7 @@ pub enum Mode {
     Poll,
     /// This number of queued commands, and EXEC.
     Transaction(usize),
-    /// Each attempt makes a part for each primary, and all must succeed in one attempt.
+    /// The parts follow the slot table, until the replies cover each slot exactly once.
     AllSlots,
 }
 
@@ -139,6 +139,7 @@ pub struct Round {
     /// The end of the first attempt since the last reply.
     stuck_since_ms: Option<u64>,
     breaks: u8,
+    has_written: bool,
     is_in_doubt: bool,
 }
 
@@ -213,7 +214,12 @@ impl Round {
         }
         // ASKING applies to one request. The later ones for that slot must not overtake it.
         let asked = self.parts.iter().position(|part| matches!(part.target, Target::Asked(..)));
-        let parts = asked.map_or(0..self.parts.len(), |at| at..at + 1);
+        let parts = match asked {
+            Some(at) => at..at + 1,
+            // Further replies could only wait behind that of the first call.
+            None if self.reply_bytes > UNREAD_BYTES_MAX => self.calls[0].parts.clone(),
+            None => 0..self.parts.len(),
+        };
         for part in self.parts[parts].iter_mut().filter(|part| part.state == State::Unsent) {
             let node = match part.target {
                 _ if self.continues_watch => watcher,
@@ -235,7 +241,8 @@ impl Round {
         self.sections = nodes.len();
     }
 
-    /// Replaces the parts with one for each primary. Returns false if some cannot be asked.
+    /// Makes a part for each primary. A reply stays valid as long as its node has the same slots.
+    /// Returns false if some primaries cannot be asked.
     fn ask_all_owners(&mut self, cluster: &Cluster) -> bool {
         let slots = |node| cluster.slots().owned_by(node).filter(|slots| !slots.is_empty());
         let owners = cluster.nodes().iter().filter_map(|(node, _)| Some((node, slots(node)?)));
@@ -247,11 +254,16 @@ impl Round {
             return false;
         }
         let is_repeatable = self.parts[0].is_repeatable;
-        self.parts.clear();
-        for (node, slots) in owners {
-            self.add_part(Target::Owner(node, wire::digest(slots)), 0, is_repeatable);
+        let targets = owners.iter().map(|&(node, slots)| Target::Owner(node, wire::digest(slots)));
+        let targets: Vec<Target> = targets.collect();
+        self.parts.retain(|part| targets.contains(&part.target));
+        for target in targets {
+            if !self.parts.iter().any(|part| part.target == target) {
+                self.add_part(target, 0, is_repeatable);
+            }
         }
-        (self.calls[0].parts, self.reply_bytes) = (0..self.parts.len(), 0);
+        self.calls[0].parts = 0..self.parts.len();
+        self.reply_bytes = self.parts.iter().map(|part| part.reply.len()).sum();
         true
     }
 
@@ -351,6 +363,7 @@ impl Round {
             _ => reply,
         };
         self.answer(index, reply, out);
+        self.has_written |= !self.parts[index].is_repeatable;
         !self.parts[index].is_repeatable
     }
 
@@ -415,6 +428,11 @@ impl Round {
         unanswered.for_each(|part| part.end_attempt(State::Unsent));
     }
 
+    /// Sets the error that the client gets if no further attempt succeeds.
+    pub(super) fn note_error(&mut self, error: &str) {
+        self.error = Some(error.as_bytes().into());
+    }
+
     /// Answers the parts for a node that does not accept links from this one.
     pub(super) fn deny(&mut self, node: NodeIndex, error: &str, out: &mut Reply) {
         self.answer_all(State::Routed(node), format!("-{error}\r\n").as_bytes(), out);
@@ -442,10 +460,10 @@ impl Round {
             return Next::Done;
         }
         let progress = std::mem::take(&mut self.progress);
-        if progress == Progress::Reply {
-            self.stuck_since_ms = None;
-        }
-        let stuck_ms = env.now_ms.saturating_sub(*self.stuck_since_ms.get_or_insert(env.now_ms));
+        let since_ms = self.stuck_since_ms.unwrap_or(env.now_ms);
+        self.stuck_since_ms = (progress != Progress::Reply).then_some(since_ms);
+        let stuck_ms =
+            self.stuck_since_ms.map_or(0, |since_ms| env.now_ms.saturating_sub(since_ms));
         let has_time = stuck_ms < 2 * env.cluster.settings.node_timeout_ms;
         let mut reply = Reply { protocol: out.protocol, ..Reply::default() };
         match self.mode {
@@ -469,10 +487,11 @@ impl Round {
     }
 
     fn write_error(&self, reply: &mut Reply) {
-        match &self.error {
-            Some(error) => reply.error_line(error),
-            None => reply.error(&Error::SlotNotServed),
-        }
+        let unreached = Error::SlotNotServed.to_string();
+        let error = self.error.as_deref().unwrap_or(unreached.as_bytes());
+        let is_partial = self.mode == Mode::AllSlots && self.has_written;
+        let prefix = if is_partial { "ERR Only some shards have run the command: " } else { "" };
+        reply.error_line(&[prefix.as_bytes(), error].concat());
     }
 
     fn continue_scan(&mut self) {

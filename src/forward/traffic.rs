@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use super::links::{Broken, Duty, LinkId};
 use super::round::{Mode, Next};
 use super::wire::{GOODBYE, Header, Options, Receipt};
-use super::{Env, Forwarding, Ticket};
+use super::{Env, Forwarding, Ticket, UNREAD_BYTES_MAX};
 use crate::acl::DEFAULT_USER;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, Clients};
@@ -39,6 +39,8 @@ impl From<Broken> for End {
 enum Cause<'a> {
     InDoubt,
     NotRun,
+    /// The node has no room for another link.
+    Full,
     /// The parts get this error.
     Denied(&'a str),
 }
@@ -102,11 +104,18 @@ impl Forwarding {
         nodes.into_iter().for_each(|node| self.fail_waiting(node, Cause::NotRun, clients, env));
         self.feeds.update(&mut self.links, env);
         self.due.append(&mut self.refused);
+        self.due.extend(std::mem::take(&mut self.draining).into_values());
     }
 
     fn begin_attempt(&mut self, ticket: Ticket, clients: &mut Clients, env: &Env<'_>) {
         let Some(session) = self.sessions.get(ticket) else { return };
-        client_of(clients, ticket).forwarded_bytes = session.round.heap_bytes();
+        let client = client_of(clients, ticket);
+        client.forwarded_bytes = session.round.heap_bytes();
+        if client.reply.output.pending() > UNREAD_BYTES_MAX {
+            self.draining.insert(ticket.token, ticket);
+            self.served.push(ticket.token);
+            return clients.set_blocked_at(ticket.token, Some(Blocked::Draining));
+        }
         clients.set_blocked_at(ticket.token, Some(Blocked::Forwarded));
         clients.recount(env.config, ticket.token);
         let watch = if session.round.continues_watch { session.watch } else { None };
@@ -256,7 +265,7 @@ impl Forwarding {
         let (ticket, section) = link.sections.front_mut().ok_or(Broken)?;
         section.missing -= 1;
         let Some(tenure) = section.tenure else {
-            section.tenure = Some(Receipt::parse(&reply).ok_or(Broken)?.tenure);
+            section.tenure = Some(Receipt::parse_push(&reply).ok_or(Broken)?.tenure);
             return Ok(());
         };
         if let Some(session) = self.sessions.get(*ticket)
@@ -352,7 +361,10 @@ impl Forwarding {
     fn on_failure(&mut self, node: NodeIndex, why: &Failure, clients: &mut Clients, env: &Env<'_>) {
         let (Failure::Login(reply) | Failure::Last(reply)) = why else {
             log::debug!("Can't open a link for the standalone port: {why:?}");
-            return self.fail_waiting(node, Cause::NotRun, clients, env);
+            let is_full =
+                matches!(why, Failure::Identity(it) if it.contains("max number of clients"));
+            let cause = if is_full { Cause::Full } else { Cause::NotRun };
+            return self.fail_waiting(node, cause, clients, env);
         };
         let words = format!(
             "A node refuses forwarded requests. Check masterauth and masteruser. It replies: {}",
@@ -388,6 +400,10 @@ impl Forwarding {
             Cause::InDoubt => round.on_broken_link(node),
             Cause::Denied(error) if !is_closing(client) => {
                 round.deny(node, error, &mut client.reply)
+            }
+            Cause::Full => {
+                round.note_error("ERR max number of clients reached on the node that has the data");
+                round.take_back(node);
             }
             Cause::Denied(_) | Cause::NotRun => round.take_back(node),
         }

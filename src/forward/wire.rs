@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! entry: CLIENT FORWARD user db protocol address [OPTION ...] [SLOTS digest] [SCRIPTS text ...]
-//! owner: +tenure client-id
+//! owner: +tenure client-id, and from the second time on as the one element of a push
 //! entry: the requests of one section
 //! owner: for each request its reply, or the push [kind, detail]
 //! ```
@@ -105,7 +105,8 @@ impl<'a> Header<'a> {
 /// node has all writes that it has run.
 pub type Tenure = u32;
 
-/// The reply to a [`Header`].
+/// The reply to a [`Header`]. On a link it is a push, which no reply can be or contain. So even a
+/// command with too few or too many replies cannot give one client the replies of another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Receipt {
     pub tenure: Tenure,
@@ -114,6 +115,12 @@ pub struct Receipt {
 }
 
 impl Receipt {
+    pub const PUSH: &[u8] = b">1\r\n";
+
+    pub fn parse_push(reply: &[u8]) -> Option<Receipt> {
+        Receipt::parse(reply.strip_prefix(Receipt::PUSH)?)
+    }
+
     pub fn write(self, out: &mut Vec<u8>) {
         out.push(b'+');
         out.extend_from_slice(itoa::Buffer::new().format(self.tenure).as_bytes());
@@ -139,7 +146,7 @@ pub enum Refusal<'a> {
     Waited(&'a [u8]),
     /// The owner lacks a script.
     Script,
-    /// An earlier request of the section was refused.
+    /// An earlier request of the section was refused, or the section has enough replies.
     Behind,
     /// The request has run, but its reply exceeds a limit. A server closes such a client.
     Overflow,

@@ -11,8 +11,10 @@ pub fn replies(mut input: &[u8]) -> bool {
     let mut replies = Vec::new();
     while let Ok(Some(length)) = Scanner::default().scan(input) {
         let reply = input.split_off(..length).expect("the end is in the input");
-        let _ = (Receipt::parse(reply), Refusal::parse(reply));
-        replies.push(Encoded(reply));
+        let _ = Receipt::parse_push(reply);
+        if Refusal::parse(reply).is_none() {
+            replies.push(Encoded(reply));
+        }
     }
     if replies.is_empty() {
         return false;
@@ -35,5 +37,9 @@ pub fn seeds() -> Seeds {
         "*01\r\n:1\r\n",
         "$31\r\ndb1:keys=5,expires=3,avg_ttl=10\r\n",
     ];
-    texts.map(Vec::from).into_iter().chain([Refusal::Ask(b"node").encode()]).collect()
+    texts
+        .map(Vec::from)
+        .into_iter()
+        .chain([[Refusal::Ask(b"node").encode(), b":1\r\n".into()].concat()])
+        .collect()
 }

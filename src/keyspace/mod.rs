@@ -43,6 +43,7 @@ mod whole;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bitflags::bitflags;
@@ -175,6 +176,8 @@ pub struct Keyspace {
     /// `None` if no slot is hidden (`hidden.rs`).
     hidden: Option<Arc<SlotSet>>,
     flushes: u64,
+    /// The flushes of unsharded databases, which concern only one slot.
+    slot_flushes: BTreeMap<Slot, u64>,
     /// Changes since the last save (Redis: server.dirty). Only handlers of commands increase it.
     pub dirty: u64,
 }
@@ -205,6 +208,7 @@ impl Keyspace {
             rng: Rng::from_entropy(),
             hidden: None,
             flushes: 0,
+            slot_flushes: BTreeMap::new(),
             dirty: 0,
         }
     }

@@ -3,7 +3,7 @@
 use super::audit::{self, Use};
 use super::db::{Db, Tables};
 use super::watched::Replacement;
-use super::{Free, Key, Keyspace};
+use super::{Free, Key, Keyspace, SlotSet};
 use crate::value::Record;
 
 /// Databases that are not in the keyspace.
@@ -15,8 +15,11 @@ impl Keyspace {
     pub fn flush(&mut self, db: Option<usize>, free: Free) -> usize {
         let range = db.map_or(0..self.dbs.len(), |db| db..db + 1);
         let mut removed = 0;
-        self.flushes += 1;
-        self.cancel_slot_snapshot();
+        let only_slot = db.and_then(|db| self.sharding.slot_of_db(db));
+        *only_slot.map_or(&mut self.flushes, |it| self.slot_flushes.entry(it).or_default()) += 1;
+        if only_slot.is_none_or(|slot| self.snapshot.is_limited_to(slot)) {
+            self.cancel_slot_snapshot();
+        }
         self.effects.modified.note_flush();
         for index in range {
             let dbs = std::mem::take(&mut self.dbs);
@@ -32,9 +35,11 @@ impl Keyspace {
         removed
     }
 
-    /// A number that changes when keys are removed or exchanged without a command for each key.
-    pub fn flushes(&self) -> u64 {
-        self.flushes
+    /// A number that changes when keys of these slots may be removed or exchanged without a
+    /// command for each key.
+    pub fn flushes(&self, slots: &SlotSet) -> u64 {
+        let concerned = self.slot_flushes.iter().filter(|(slot, _)| slots.contains(**slot));
+        self.flushes + concerned.map(|(_, count)| count).sum::<u64>()
     }
 
     /// Frees tables that were taken out of a database. The snapshot gets the records that it still

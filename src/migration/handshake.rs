@@ -76,10 +76,7 @@ impl Handshake {
     /// connection, and in each turn while [`Handshake::is_resolving`].
     pub fn poll(&mut self) -> Result<Option<Vec<u8>>, Failure> {
         while !self.steps.is_empty() {
-            let failure = match self.connection.connecting() {
-                Some(_) => Failure::Connect,
-                None => Failure::Lost,
-            };
+            let failure = if self.is_connecting() { Failure::Connect } else { Failure::Lost };
             let traffic = self.connection.poll().map_err(failure)?;
             match self.connection.next_line().map_err(failure)?.map(<[u8]>::to_vec) {
                 Some(line) if self.on_line(&line)? => return Ok(Some(line)),
@@ -88,6 +85,10 @@ impl Handshake {
             }
         }
         Ok(None)
+    }
+
+    pub fn is_connecting(&self) -> bool {
+        self.connection.connecting().is_some()
     }
 
     pub fn is_resolving(&self) -> bool {

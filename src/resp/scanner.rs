@@ -49,8 +49,10 @@ impl Scanner {
     fn step(&mut self, rest: &mut &[u8]) -> Result<State, NoReply> {
         let (taken, next) = match self.state {
             State::BeforeValue => {
-                self.missing = self.missing.saturating_sub(1);
+                let is_nested = self.missing > 0;
+                self.missing -= u64::from(is_nested);
                 match rest[0] {
+                    b'>' if is_nested => return Err(NoReply),
                     b'+' | b'-' | b':' | b',' | b'(' | b'#' | b'_' => (1, State::Line),
                     kind @ (b'$' | b'=' | b'!' | b'*' | b'~' | b'>' | b'%' | b'|') => {
                         (1, State::Length { kind, length: 0 })
@@ -159,7 +161,7 @@ mod tests {
                 .prop_map(|(kind, text)| format!("{kind}{}\r\n{text}\r\n", text.len())),
         ];
         leaf.prop_recursive(3, 30, 12, |inner| {
-            ("[*~>%]", prop::collection::vec(inner, 0..12)).prop_map(|(kind, values)| {
+            ("[*~%]", prop::collection::vec(inner, 0..12)).prop_map(|(kind, values)| {
                 let (kind, count) = match (&kind[..], values.len()) {
                     ("%", count) => (["%", "|"][count % 2], count / 2),
                     other => other,
@@ -180,6 +182,11 @@ mod tests {
             }
         }
         replies
+    }
+
+    #[test]
+    fn a_push_completes_no_short_reply() {
+        assert_eq!(split(b">1\r\n:1\r\n*2\r\n:1\r\n>1\r\n:1\r\n", 99), [b">1\r\n:1\r\n"]);
     }
 
     proptest! {

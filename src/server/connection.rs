@@ -123,8 +123,8 @@ impl Connection {
     /// them.
     #[inline]
     pub fn waiting(&self) -> (usize, usize) {
-        let (detached, room) = self.parser.detached();
-        (self.query.len() + detached, self.query.capacity() + room)
+        let ((detached, room), ahead) = (self.parser.detached(), self.socket.ahead_bytes());
+        (self.query.len() + detached + ahead, self.query.capacity() + room + ahead)
     }
 
     /// Gives the client the figures of its input, for CLIENT LIST and the limits of memory.

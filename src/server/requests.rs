@@ -7,10 +7,11 @@ use arrayvec::ArrayVec;
 
 use super::EventLoop;
 use super::clients::log_peer_closed;
-use super::connection::consume;
+use super::connection::{Connection, consume};
 use crate::base::limits::{
-    PIPELINE_BATCH, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN, THROTTLED_WRITE_BYTES,
-    UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_TURNS_MAX, WRITE_BYTES_PER_TURN,
+    PIPELINE_BATCH, READ_BYTES_PER_TURN, REPLY_BYTES_PER_TURN, REQUESTS_PER_TURN,
+    THROTTLED_WRITE_BYTES, UNAUTHENTICATED_QUERY_BYTES_MAX, WAITING_PUSHES_TURNS_MAX,
+    WRITE_BYTES_PER_TURN,
 };
 use crate::base::redact;
 use crate::base::text::repr;
@@ -99,6 +100,9 @@ impl EventLoop {
             if client.is(ClientFlags::EXPORTER) {
                 return self.serve_target(core, token);
             }
+            if matches!(client.blocked, Some(Blocked::Draining)) {
+                return self.read_ahead(core, token);
+            }
             // If the peer has closed the connection, the blocked command is no longer needed. But
             // a peer that has only closed its side expects the replies to ordinary requests.
             let is_waiting = !matches!(client.blocked, None | Some(Blocked::Forwarded));
@@ -119,6 +123,17 @@ impl EventLoop {
             false => self.run_requests(core, token, &mut buffer),
         };
         self.end_serving(core, token, buffer, stop);
+    }
+
+    /// Many libraries write a whole pipeline before they read. So the input of a client that must
+    /// read first goes on, up to `client-query-buffer-limit`.
+    #[cold]
+    fn read_ahead(&mut self, core: &mut Core, token: usize) {
+        if self.connections[token].socket.read_ahead(READ_BYTES_PER_TURN) {
+            self.on_input(core, token, 0);
+            core.clients.recount(&core.config, token);
+            self.enqueue(token);
+        }
     }
 
     fn on_input(&mut self, core: &mut Core, token: usize, n: usize) {
@@ -451,7 +466,11 @@ impl EventLoop {
         if !connection.socket.is_writable() || client.reply.output.pending() == 0 || is_evicted {
             return self.after_write(core, token);
         }
-        let (outcome, sent) = connection.socket.flush(&mut client.reply.output, bytes_max);
+        let (mut outcome, sent) = connection.socket.flush(&mut client.reply.output, bytes_max);
+        if matches!(outcome, WriteOutcome::Closed(_)) && outlives_peer(client, connection) {
+            client.reply.output.clear();
+            outcome = WriteOutcome::Drained;
+        }
         if sent > 0 {
             client.traffic.output_bytes += sent as u64;
             client.held_messages.note_sent(sent);
@@ -485,6 +504,9 @@ impl EventLoop {
         if client.is(ClientFlags::CLOSE_AFTER_REPLY) {
             self.close(core, token);
         } else if matches!(client.blocked, Some(Blocked::Draining)) {
+            if client.is(ClientFlags::STANDALONE) {
+                return core.forwarding.on_drained(token);
+            }
             core.clients.set_blocked_at(token, None);
             self.enqueue(token);
         }
@@ -515,6 +537,15 @@ impl EventLoop {
             }
         }
     }
+}
+
+/// Whether the requests of a peer that has sent them and gone must still run. One server would have
+/// run them before its first reply, but an entry replies after each round.
+#[cold]
+fn outlives_peer(client: &Client, connection: &Connection) -> bool {
+    client.is(ClientFlags::STANDALONE)
+        && !client.is(ClientFlags::TLS | ClientFlags::PUBSUB)
+        && connection.socket.is_peer_closed()
 }
 
 /// Prefetches the elements that commands look up inside values.

@@ -318,3 +318,18 @@ fn only_a_source_may_speak_the_protocol() {
         ),
     ]);
 }
+
+#[test]
+fn the_flush_of_an_unsharded_database_ends_only_the_move_of_its_slot() {
+    let [target, source] = pair(&[]);
+    let mut plain = Client::connect(source.standalone_address());
+    let mut flush = |select| plain.expect(&[(select, "OK"), ("SET a 1", "OK"), ("FLUSHDB", "OK")]);
+    begin_and_hold(&source, &target);
+    ["SELECT 1", "SELECT 2"].into_iter().for_each(&mut flush);
+    finish(&source, &target);
+    let migrate = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 8192 8192 NODE {}", target.id());
+    source.connect().expect(&[("DEBUG SLOTMIGRATION PREVENT-PAUSE 1", "OK"), (&migrate, "OK")]);
+    wait_for_state(&source, "waiting-to-pause");
+    flush("SELECT 1");
+    wait_for_state(&source, "failed");
+}

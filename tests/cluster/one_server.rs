@@ -263,12 +263,52 @@ fn a_limit_closes_only_its_own_client() {
     let (mut other, mut admin) = (plain(&entry), owner.connect());
     other.call(&["SADD", "a", &"x".repeat(10_000)]);
     let connections = number(&mut admin, "total_connections_received");
-    let (mut greedy, mut deaf) = (plain(&entry), plain(&entry));
-    greedy.send_line("SRANDMEMBER a -100000");
-    assert!(greedy.is_closed());
+    other.call(&["SADD", "d", &"x".repeat(1016)]);
+    for request in ["SRANDMEMBER a -100000", "SRANDMEMBER d -1026"] {
+        let mut greedy = plain(&entry);
+        greedy.send_line(request);
+        assert!(greedy.is_closed());
+    }
     other.expect(&[("SCARD a", "(integer) 1")]);
     assert_eq!(number(&mut admin, "total_connections_received"), connections);
-    deaf.send_raw("SRANDMEMBER a -10\r\n".repeat(500).as_bytes());
-    wait_until("the limit", || entry.info("client_output_buffer_limit_disconnections") == "1");
-    other.expect(&[("SCARD a", "(integer) 1")]);
+}
+
+/// The client writes more than the sockets hold before it reads.
+#[test]
+fn a_client_that_does_not_read_costs_little_and_misses_nothing() {
+    let [entry, _owner] = pair(&[]);
+    let (mut slow, value) = (plain(&entry), "x".repeat(1 << 20));
+    slow.call(&["SET", "a", &value]);
+    slow.send_raw("GET a\r\n".repeat(100).as_bytes());
+    (0..20).for_each(|_| slow.send(&["APPEND", "d", &value]));
+    assert!(number(&mut entry.connect(), "mem_clients_normal") < 30 << 20);
+    (0..100).for_each(|_| assert!(slow.read().into_bytes() == value.as_bytes()));
+    (1..=20).for_each(|count| assert_eq!(slow.read().int(), count << 20));
+}
+
+#[test]
+fn the_requests_of_a_client_that_has_gone_still_run() {
+    let [entry, owner] = pair(&[]);
+    plain(&entry).send_raw("MULTI\r\nINCR a\r\nEXEC\r\n".repeat(20).as_bytes());
+    wait_until("all transactions", || owner.connect().ask("GET a") == "\"20\"");
+}
+
+#[test]
+fn waiting_commands_leave_a_link_for_the_others() {
+    let [entry, owner] = pair(&[]);
+    let (mut admin, mut other) = (owner.connect(), plain(&entry));
+    admin.run("CONFIG SET maxclients 6");
+    let mut workers = [(); 4].map(|()| plain(&entry));
+    workers.iter_mut().for_each(|worker| worker.send_line("BLPOP d 0"));
+    wait_until("a refused link", || number(&mut admin, "rejected_connections") > 4);
+    other.expect(&[("GET a", "(nil)")]);
+}
+
+#[test]
+fn a_flush_that_one_shard_refuses_runs_once_on_the_others() {
+    let [entry, owner] = pair(&[]);
+    owner.connect().expect(&[(&format!("CLUSTER SETSLOT 5 IMPORTING {}", entry.id()), "OK")]);
+    assert!(plain(&entry).run("FLUSHALL").error().starts_with("ERR Only some shards"));
+    let calls = entry.connect().info("commandstats", "cmdstat_flushall").unwrap();
+    assert!(calls.starts_with("calls=1,"), "{calls}");
 }

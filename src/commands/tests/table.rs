@@ -157,6 +157,7 @@ fn is_combination(ours: &Value, theirs: &[&Value]) -> bool {
 
 /// Commands that no other server has.
 const OURS_ALONE: &[&str] = &[
+    "client|forward",
     "cluster|autopilot",
     "cluster|balance",
     "cluster|introduce",

@@ -11,7 +11,7 @@ use crate::core::{Actor, Core};
 use crate::dispatch::command::{Channels, Command, Flags, Group};
 use crate::dispatch::execute::{self, Outcome, Request};
 use crate::dispatch::{Registered, Table, gates, rights, sharing, transaction};
-use crate::forward::Mode;
+use crate::forward::{Merge, Mode};
 use crate::resp::{Args, Error};
 
 /// Returns `None` if the request runs on this node, like a request of the ordinary port.
@@ -164,6 +164,7 @@ fn plan_by_scope(
     Ok(Some(match (command.policy, Scope::of_request(core, client, table, command, args)) {
         (Policy::Refused, _) => return Err(refused(command)),
         (Policy::AllNodes(merge), _) => Plan::Poll { merge, asks_replicas: true },
+        (Policy::LoadsScript, _) => Plan::Poll { merge: Merge::AllSucceeded, asks_replicas: true },
         (Policy::AllPrimaries(merge), _) => Plan::Poll { merge, asks_replicas: false },
         (Policy::Wait { is_on_disk }, _) => Plan::Wait { is_on_disk },
         (_, Scope::Node) => return Ok(None),

@@ -11,6 +11,7 @@ use crate::core::{Actor, Core};
 use crate::dispatch::command::Flags;
 use crate::dispatch::execute::{self, Outcome, Request};
 use crate::dispatch::{scripts, transaction};
+use crate::forward::UNREAD_BYTES_MAX;
 use crate::forward::wire::{GOODBYE, Header, Options, Receipt, Refusal};
 use crate::keyspace::Slot;
 use crate::resp::{Args, Error, write_command};
@@ -35,6 +36,9 @@ pub(super) fn intercept(core: &mut Core, client: &mut Client, it: &Request) -> O
         }
         Verdict::Refused => client.reply.raw(&Refusal::Behind.encode()),
         Verdict::Denied(error) => execute::refuse(core, client, it.entry, &error.clone()),
+        Verdict::Runs if output_end(client) > link.output_max && !client.is(ClientFlags::MULTI) => {
+            refuse_section(core, client, Refusal::Behind);
+        }
         Verdict::Runs if flags.contains(Flags::RUNS_NAMED) && !link.has_scripts => {
             let name = digest::parse(it.args.get(1)?)?;
             if core.scripts.script(&name).is_some() {
@@ -55,10 +59,16 @@ pub fn begin_section(core: &mut Core, client: &mut Client, args: Args<'_>) -> Re
     if client.is(ClientFlags::MULTI) || client.watched_slot.is_some() && !has(Options::WATCHING) {
         transaction::discard(core, client);
     }
-    let user = check_header(core, &header);
+    if client.is(ClientFlags::FORWARDED) {
+        client.reply.output.tail().extend_from_slice(Receipt::PUSH);
+    }
+    let receipt = Receipt { tenure: core.forwarding.tenure(), client: client.id.0 };
+    receipt.write(client.reply.output.tail());
+    let (user, output_start) = (check_header(core, &header), output_end(client));
     client.db = if user.is_ok() { header.db } else { 0 };
     let link = client.act_as(&core.acl, user, header.address);
     (link.slots, link.has_scripts) = (header.slots, header.scripts.is_some());
+    link.output_max = output_start + UNREAD_BYTES_MAX as u64;
     client.reply.protocol = header.protocol;
     client.flags.set(ClientFlags::ASKING, has(Options::ASKING));
     client.flags.set(ClientFlags::NO_TOUCH, has(Options::NOTOUCH));
@@ -71,8 +81,6 @@ pub fn begin_section(core: &mut Core, client: &mut Client, args: Args<'_>) -> Re
     if has(Options::EVENTS) {
         core.clients.start_feed(client);
     }
-    let receipt = Receipt { tenure: core.forwarding.tenure(), client: client.id.0 };
-    receipt.write(client.reply.output.tail());
     Ok(())
 }
 

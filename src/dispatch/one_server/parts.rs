@@ -102,6 +102,8 @@ fn is_repeatable(command: &Command, args: Args<'_>) -> bool {
 fn keep_script(core: &mut Core, command: &Command, args: Args<'_>) {
     if command.flags.contains(Flags::RUNS_TEXT) {
         scripts::define(core, args.at(1));
+    } else if command.policy == Policy::LoadsScript {
+        scripts::define(core, args.at(2));
     }
 }
 

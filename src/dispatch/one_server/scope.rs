@@ -29,6 +29,8 @@ pub enum Policy {
     AllSlots(Merge),
     AllPrimaries(Merge),
     AllNodes(Merge),
+    /// The same for SCRIPT LOAD.
+    LoadsScript,
     /// The command has no keys, but needs a serving primary.
     AnyPrimary,
     Scan,

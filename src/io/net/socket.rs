@@ -4,6 +4,7 @@
 //! [`Socket::on_event`] sets these flags, and a short read or write clears them. The owner must
 //! come back to a socket that is still readable, because no further event reports its input.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::{IpAddr, SocketAddr};
@@ -137,7 +138,12 @@ pub struct Socket {
     is_readable: bool,
     is_writable: bool,
     is_peer_closed: bool,
+    /// The input that [`Socket::read_ahead`] has kept. Few sockets ever have any.
+    ahead: Option<Box<Ahead>>,
 }
+
+#[derive(Debug, Default)]
+struct Ahead(VecDeque<u8>);
 
 #[derive(Debug)]
 enum Kind {
@@ -174,6 +180,7 @@ impl Socket {
             is_readable: false,
             is_writable: true,
             is_peer_closed: false,
+            ahead: None,
         }
     }
 
@@ -269,6 +276,37 @@ impl Socket {
     /// capacity, and `room` must not be 0.
     #[inline]
     pub fn read(&mut self, into: &mut Vec<u8>, room: usize) -> ReadOutcome {
+        if self.ahead.is_some() { self.read_kept(into, room) } else { self.read_new(into, room) }
+    }
+
+    #[cold]
+    fn read_kept(&mut self, into: &mut Vec<u8>, room: usize) -> ReadOutcome {
+        let Ahead(kept) = &mut **self.ahead.get_or_insert_default();
+        let count = kept.len().min(room);
+        into.extend(kept.drain(..count));
+        self.ahead.take_if(|ahead| ahead.0.is_empty());
+        ReadOutcome::Bytes(count)
+    }
+
+    /// Takes at most `room` bytes from the kernel, and keeps them for later reads. So a peer can
+    /// end its write, and begin to read. Returns whether there was input.
+    pub fn read_ahead(&mut self, room: usize) -> bool {
+        let mut bytes = Vec::with_capacity(room);
+        if let ReadOutcome::Bytes(_) = self.read_new(&mut bytes, room) {
+            self.ahead.get_or_insert_default().0.extend(&bytes);
+        }
+        self.is_readable |= self.ahead.is_some();
+        !bytes.is_empty()
+    }
+
+    /// The number of bytes that [`Socket::read_ahead`] has kept.
+    #[inline]
+    pub fn ahead_bytes(&self) -> usize {
+        self.ahead.as_ref().map_or(0, |ahead| ahead.0.len())
+    }
+
+    #[inline]
+    fn read_new(&mut self, into: &mut Vec<u8>, room: usize) -> ReadOutcome {
         let read = match &mut self.kind {
             Kind::Tcp(stream) | Kind::Unix(stream) => stream.read(into, room),
             Kind::Tls(tls) => tls.read(into, room),

@@ -52,6 +52,7 @@ impl Facts {
         let now_ms = env.now.ms();
         Facts {
             id,
+            flushes: env.keyspace.flushes(&slots),
             slots,
             source: ends[0],
             target: ends[1],
@@ -64,7 +65,6 @@ impl Facts {
             keys_total: 0,
             started_ms: now_ms,
             pause_ms: 0,
-            flushes: env.keyspace.flushes(),
         }
     }
 
@@ -74,7 +74,7 @@ impl Facts {
 
     /// Fails the migration after a flush, or if the other node was silent for `repl-timeout`.
     pub(super) fn check(&self, env: &Env<'_>) -> Flow {
-        if env.keyspace.flushes() != self.flushes {
+        if env.keyspace.flushes(&self.slots) != self.flushes {
             return fail("Data was flushed");
         }
         if env.now.ms() - self.heard_ms > u64::from(env.config.repl_timeout) * 1000 {
