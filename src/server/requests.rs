@@ -101,7 +101,7 @@ impl EventLoop {
                 return self.serve_target(core, token);
             }
             if matches!(client.blocked, Some(Blocked::Draining)) {
-                return self.read_ahead(core, token);
+                return self.keep_input(core, token);
             }
             // If the peer has closed the connection, the blocked command is no longer needed. But
             // a peer that has only closed its side expects the replies to ordinary requests.
@@ -128,7 +128,7 @@ impl EventLoop {
     /// Many libraries write a whole pipeline before they read. So the input of a client that must
     /// read first goes on, up to `client-query-buffer-limit`.
     #[cold]
-    fn read_ahead(&mut self, core: &mut Core, token: usize) {
+    fn keep_input(&mut self, core: &mut Core, token: usize) {
         if self.connections[token].socket.read_ahead(READ_BYTES_PER_TURN) {
             self.on_input(core, token, 0);
             core.clients.recount(&core.config, token);
