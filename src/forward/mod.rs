@@ -172,6 +172,15 @@ impl Forwarding {
         self.due.extend(self.draining.remove(&token));
     }
 
+    /// Withdraws a blocking command that is not yet sent. It would take an element for nobody.
+    #[cold]
+    pub fn on_peer_closed(&mut self, client: &mut Client) {
+        let round = self.sessions.get(Ticket::of(client)).map(|session| &session.round);
+        if round.is_some_and(|round| round.is_open() && round.mode == Mode::Blocking) {
+            client.flags |= ClientFlags::CLOSE_AFTER_REPLY;
+        }
+    }
+
     /// Notes a write that has run without a link. `myself` is this node.
     pub fn note_local_write(&mut self, client: &Client, myself: NodeIndex) {
         self.sessions.of(client).writes.note(myself, self.tenure);

@@ -183,7 +183,7 @@ impl Forwarding {
         }
         if matches!(session.round.mode, Mode::Blocking | Mode::Wait { .. }) {
             clients.set_blocked_at(ticket.token, Some(Blocked::OnOwner));
-            // The client may have gone while it waited for the link.
+            // A client of WAIT may have gone while it waited for the link.
             self.served.push(ticket.token);
         }
     }

@@ -42,6 +42,12 @@ impl EventLoop {
     /// Reads from a client, if it may run requests and its input has no complete request.
     pub(super) fn receive(&mut self, core: &mut Core, token: usize) {
         let Some(connection) = self.connections.get_mut(token) else { return };
+        // An entry closes a link to withdraw its requests. That must precede the requests of other
+        // links, or a BLPOP could take an element for a client that has gone.
+        let is_link = |client: &Client| client.is(ClientFlags::FORWARDED);
+        if connection.socket.is_peer_closed() && core.clients.get(token).is_some_and(is_link) {
+            return self.close(core, token);
+        }
         let durability = &core.durability;
         let accepts =
             |client: &Client| client.accepts_requests() && !durability.holds_requests(client);
@@ -105,9 +111,10 @@ impl EventLoop {
             }
             // If the peer has closed the connection, the blocked command is no longer needed. But
             // a peer that has only closed its side expects the replies to ordinary requests.
-            let is_waiting = !matches!(client.blocked, None | Some(Blocked::Forwarded));
-            if is_waiting && connection.socket.is_peer_closed() {
-                self.close(core, token);
+            match client.blocked {
+                _ if !connection.socket.is_peer_closed() => {}
+                None | Some(Blocked::Forwarded) => core.forwarding.on_peer_closed(client),
+                Some(_) => self.close(core, token),
             }
             return;
         }
@@ -390,6 +397,9 @@ impl EventLoop {
         let more = stop == Stop::Yield || connection.socket.is_readable();
         let Some(client) = core.clients.get_mut(token) else { return };
         connection.report_input(client);
+        if connection.socket.is_peer_closed() {
+            core.forwarding.on_peer_closed(client);
+        }
         // A blocked client runs no requests. But if it has disconnected, `serve` must see the
         // client to close it.
         let listed = more && (client.accepts_requests() || connection.socket.is_peer_closed());

@@ -141,7 +141,9 @@ fn transactions_stay_whole() {
     pipeline(&mut client, &both("(error) CROSSSLOT"));
     entry.connect().expect(&[("CONFIG SET standalone-split-transactions yes", "OK")]);
     pipeline(&mut client, &both(r#"[(integer) 4, ["4", "3"]]"#));
-    for refused in ["SELECT 1", "SUBSCRIBE c", "HELLO 3", "CLIENT REPLY OFF", "KEYS *"] {
+    for refused in
+        ["SELECT 1", "SUBSCRIBE c", "HELLO 3", "CLIENT REPLY OFF", "KEYS *", "SCRIPT FLUSH"]
+    {
         pipeline(
             &mut client,
             &[("MULTI", "OK"), (refused, "(error)"), ("EXEC", "(error) EXECABORT")],
@@ -199,6 +201,26 @@ fn a_wait_ends_with_its_client() {
         ("LLEN a", "(integer) 1"),
         ("WAIT 1 1", "(integer) 0"),
     ]);
+}
+
+#[test]
+fn a_client_that_has_gone_takes_no_element() {
+    let [entry, owner] = pair(&[("enable-debug-command", "yes")]);
+    let (mut producer, mut sleeper) = (plain(&entry), owner.connect());
+    for round in 0..20 {
+        // In every other round, an idle link is ready for the worker.
+        producer.run(["BLPOP a 0.001", "PING"][round % 2]);
+        let mut worker = plain(&entry);
+        let id = worker.run("CLIENT ID").int();
+        sleeper.send_line("DEBUG SLEEP 0.02");
+        worker.send_line("BLPOP a 0");
+        producer.run(&format!("CLIENT LIST ID {id}"));
+        drop(worker);
+        producer.expect(&[("PING", "PONG"), ("RPUSH a 1", "(integer) 1")]);
+        wait_until("the end", || producer.ask(&format!("CLIENT LIST ID {id}")) == "\"\"");
+        producer.expect(&[("DEL a", "(integer) 1")]);
+        sleeper.read();
+    }
 }
 
 #[test]

@@ -124,11 +124,12 @@ fn check_queued(core: &Core, client: &Client, command: &Command, args: Args) -> 
     let changes_connection = command.group == Group::Connection
         && flags.intersects(Flags::NOSCRIPT | Flags::SELECTS_DB)
         || !matches!(command.channels, Channels::None | Channels::Publish);
+    let needs_all_nodes = matches!(command.policy, Policy::AllNodes(_) | Policy::AllPrimaries(_));
     if command.policy == Policy::Refused {
         Err(refused(command))
     } else if sharing::goes_to_cluster(command, args) {
         Err(Error::err(sharing::NOT_ALONE))
-    } else if changes_connection || flags.contains(Flags::PROTECTED) {
+    } else if changes_connection || needs_all_nodes || flags.contains(Flags::PROTECTED) {
         Err(Error::err("Command not allowed inside a transaction on the standalone port"))
     } else if matches!(Scope::of_command(core, client.db, command, args), Scope::Database(_)) {
         Err(sees_one_shard(command))
