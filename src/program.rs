@@ -30,6 +30,7 @@ Without arguments, the server listens on port 6379. Connect with redis-cli.
   durable data         --dir /var/lib/redis --appendonly yes
   remote clients       --bind 0.0.0.0 --requirepass PASSWORD
   a cluster node       --cluster-enabled yes --port 7000 --dir node-7000
+  ... for any client   --standalone-port 6380
 
 With --local-cluster, one process runs three primaries and three replicas for
 experiments, on ports from 7000 on. Their data is deleted at the end.

@@ -183,7 +183,7 @@ pub struct Keyspace {
 }
 
 impl Keyspace {
-    #[cfg(any(test, fuzzing, feature = "internals"))]
+    #[cfg(any(test, feature = "internals"))]
     pub fn new(databases: usize, cluster: bool) -> Self {
         Keyspace::with_sharding(databases, cluster.then(Sharding::default))
     }
