@@ -214,9 +214,8 @@ fn a_client_that_has_gone_takes_no_element() {
         let id = worker.run("CLIENT ID").int();
         sleeper.send_line("DEBUG SLEEP 0.02");
         worker.send_line("BLPOP a 0");
-        producer.run(&format!("CLIENT LIST ID {id}"));
         drop(worker);
-        producer.expect(&[("PING", "PONG"), ("RPUSH a 1", "(integer) 1")]);
+        producer.expect(&[("RPUSH a 1", "(integer) 1")]);
         wait_until("the end", || producer.ask(&format!("CLIENT LIST ID {id}")) == "\"\"");
         producer.expect(&[("DEL a", "(integer) 1")]);
         sleeper.read();
