@@ -171,7 +171,9 @@ pub fn check(
 fn check_all_slots(cluster: &Cluster, client: &Client) -> Result<(), Error> {
     let slots = cluster.slots();
     let expected = client.link.as_ref().and_then(|link| link.slots);
-    let is_closed = slots.migrating().len() + slots.importing().len() == 0;
+    // A new owner has the keys of a slot before it may serve them.
+    let serves_all = slots.owned_by(cluster.myself()) == Some(slots.stable());
+    let is_closed = serves_all && slots.importing().len() == 0;
     match cluster.routing.state() {
         State::Fail => Err(Error::ClusterDown),
         State::Ok if is_closed && expected == Some(wire::digest(slots.stable())) => Ok(()),
