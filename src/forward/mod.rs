@@ -154,7 +154,8 @@ impl Forwarding {
         self.sessions.get(Ticket::of(client)).is_some_and(|session| session.round.is_open())
     }
 
-    /// Returns the round to which the caller must add a call. The end of the turn sends it.
+    /// Returns the client's round, and opens one if needed. The caller must add a request to it.
+    /// The round is sent at the end of the turn.
     #[inline]
     pub fn round(&mut self, client: &Client, mode: Mode) -> &mut Round {
         let round = &mut self.sessions.of(client).round;
@@ -231,7 +232,8 @@ impl Forwarding {
         }
     }
 
-    /// Drops the round of a client, and closes its own links. That ends its waits on the owners.
+    /// Drops the pending requests of a client, and closes the links that only this client uses.
+    /// An owner cancels a blocking command when its link closes.
     pub fn forget(&mut self, client: &Client) {
         self.feeds.subscribers.remove(&client.id);
         if let Some(session) = self.sessions.remove(client.token) {

@@ -422,7 +422,7 @@ impl Round {
         self.take_back(node);
     }
 
-    /// Lets the next attempt send the parts for `node` that have no reply.
+    /// Marks the unanswered parts for `node` as unsent. The next attempt sends them again.
     pub(super) fn take_back(&mut self, node: NodeIndex) {
         let unanswered = self.parts.iter_mut().filter(|part| part.state == State::Routed(node));
         unanswered.for_each(|part| part.end_attempt(State::Unsent));

@@ -43,7 +43,7 @@ impl Keyspace {
         cursor
     }
 
-    /// In a sharded database, returns the slot of all keys that match a pattern, if there is one.
+    /// Returns the only slot in which a pattern such as `{tag}*` can match, in a sharded database.
     /// Returns `None` for a hidden slot, which the walks over all slots leave out.
     pub fn slot_of_pattern(&self, db: usize, pattern: &[u8]) -> Option<Slot> {
         if self.slot_of_db(db).is_some() {

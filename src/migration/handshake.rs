@@ -112,7 +112,7 @@ impl Handshake {
         Ok(self.steps.is_empty())
     }
 
-    /// Returns the connection and the input that has followed the last reply.
+    /// Returns the connection, and any bytes received after the last reply of the handshake.
     pub fn finish(self) -> (Established, Vec<u8>) {
         self.connection.into_parts().expect("the other end has replied")
     }

@@ -58,7 +58,8 @@ pub fn differs(item: &Item, scripts: &Scripts) -> bool {
         && item.subject(Kind::Library).is_some_and(|name| own(name) != item.value.text())
 }
 
-/// Loads and deletes libraries as the items say, and logs that. Returns whether any has differed.
+/// Makes the function libraries match the shared items, and writes the changes to the log.
+/// Returns true if a library differed from its item.
 pub fn follow_items(shared: &mut Shared, scripts: &mut Scripts, log: &mut Log) -> bool {
     shared.has_checked_libraries = true;
     let items = shared.items().in_force().filter(|item| differs(item, scripts)).cloned();

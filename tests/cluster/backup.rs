@@ -302,7 +302,7 @@ fn an_unsuitable_target_is_an_error() {
     client.load_lines(50, |it| format!("SETEX {it} 3600 {}", "x".repeat(50_000))).unwrap();
     assert_fails(restore(node.address().port()), "not empty");
     run("backup", node.address().port(), folder.path(), "").unwrap();
-    // Without jemalloc, a node does not notice at once that its memory grows.
+    // Without jemalloc, `used_memory` lags behind, so this short restore would not hit the limit.
     let policies = [("noeviction", "OOM"), ("volatile-lru", "of 50 keys")];
     for (policy, words) in if cfg!(feature = "jemalloc") { &policies[..] } else { &[] } {
         let small = Node::configured(&[("maxmemory-policy", policy)]);

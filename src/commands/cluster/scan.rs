@@ -57,8 +57,8 @@ pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// SCAN for a client of the standalone port. The gate has checked that this node serves the slot of
-/// the cursor. A cursor without a fingerprint tells the entry that the slots of this node have
-/// ended.
+/// the cursor. At the end of this node's range of slots, the reply's cursor has no fingerprint.
+/// The entry then continues on the next owner.
 pub(in crate::commands) fn scan_one_server(ctx: &mut Context<'_>, cursor: u64, options: &Options) {
     const SLOT_RANGE: u64 = SLOTS as u64;
     const FINGERPRINTS: u64 = 1 << 11;

@@ -1,5 +1,5 @@
 //! A request of a client of the standalone port. The entry checks only its form and the user's
-//! rights. All that depends on the state of a node is the owner's business.
+//! rights. The owner checks the rest, such as its memory limit and its pauses.
 
 use super::Refused;
 use super::parts::{self, Plan};

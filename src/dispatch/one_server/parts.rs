@@ -96,8 +96,8 @@ fn is_repeatable(command: &Command, args: Args<'_>) -> bool {
     !(flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE | Flags::SHARES) || starts_now)
 }
 
-/// Clients believe that EVAL caches a script for all their later requests, whichever owners these
-/// have. So the entry keeps the text, and gives it to an owner that lacks it.
+/// After EVAL, a client expects EVALSHA to work with keys on any shard. So the entry caches the
+/// script, and later sends it to owners that do not have it.
 #[inline]
 fn keep_script(core: &mut Core, command: &Command, args: Args<'_>) {
     if command.flags.contains(Flags::RUNS_TEXT) {
