@@ -8,9 +8,9 @@ use crate::cluster::shared::Kind;
 use crate::config::OPEN_BUS;
 use crate::core::Core;
 use crate::dispatch::command::{CATEGORIES, Categories};
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, rights, sharing};
+use crate::resp::cursor::parse_i64;
 use crate::resp::{Error, Reply};
 
 /// The number of entries that ACL LOG shows by default.

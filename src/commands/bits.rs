@@ -8,12 +8,12 @@ use super::computed::{self, Computed};
 use super::strings::string_bytes_max;
 use crate::base::numbers;
 use crate::data::bits::{self, FieldType, Operation, Overflow};
-use crate::dispatch::cursor::parse_i64;
+use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Key, Keyspace};
-use crate::resp::{Args, Error};
+use crate::resp::cursor::parse_i64;
+use crate::resp::{Args, Cursor, Error};
 use crate::value::{NewValue, Text, Type, Value, ValueRef};
 
 // ---- shared by several commands

@@ -10,10 +10,10 @@ use crate::clients::client::{ClientFlags, ClientId};
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::core::Task;
 use crate::dispatch::blocked::{self, End};
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, one_server};
 use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
 
 use super::tracking;
 

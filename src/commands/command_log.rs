@@ -2,10 +2,10 @@
 //! form for the log of slow commands.
 
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::observe::command_log::LogKind;
 use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
 
 /// The default number of entries to show.
 const COUNT: usize = 10;

@@ -3,10 +3,10 @@
 use crate::acl::{DEFAULT_USER, Reason};
 use crate::clients::client::ClientFlags;
 use crate::cluster::entries::{EntrySource, is_entry};
-use crate::dispatch::cursor::{parse_i32, parse_i64};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, one_server, transaction};
 use crate::log::SELECT_UNSHARDED;
+use crate::resp::cursor::{parse_i32, parse_i64};
 use crate::resp::{Error, Protocol};
 
 use super::client::check_name;

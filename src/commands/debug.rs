@@ -10,11 +10,11 @@ use crate::base::glob;
 use crate::core::Task;
 use crate::core::tasks::Reload;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::io::clock;
 use crate::keyspace::{ExpireMode, Lookup};
 use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
 use crate::value::NewValue;
 
 use std::alloc::{Layout, handle_alloc_error};

@@ -1,7 +1,7 @@
 //! The counts of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. A negative count draws elements with
 //! repetitions. The reply for such a count may not fit in memory.
 
-use crate::dispatch::cursor::parse_range;
+use crate::resp::cursor::parse_range;
 use crate::resp::{Args, Error, Overflow, Reply};
 
 /// The greatest count for a client without an output limit. Larger replies would fill the memory of

@@ -6,16 +6,16 @@ use crate::base::limits::SHARED_STRING_BYTES_MIN;
 use crate::cluster::Fence;
 use crate::config::SanitizeDumpPayload;
 use crate::core::value_limits;
-use crate::dispatch::cursor::parse_i64;
+use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key};
 use crate::rdb::dump::{self, BadFooter, Checksum};
 use crate::rdb::{
     Corrupt, Dialect, ReadLimits, Unsupported, WriteOptions, reason, unsupported, value,
 };
-use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
+use crate::resp::{Cursor, Error};
 use crate::snapshot::file_dialect;
 use crate::value::ValueRef;
 

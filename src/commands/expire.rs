@@ -2,10 +2,10 @@
 
 use super::string_options::Clock;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::{Cursor, parse_i64};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key, Lookup};
 use crate::resp::Error;
+use crate::resp::cursor::{Cursor, parse_i64};
 
 /// Whether the time `at_ms` has passed, so that a key with this expiry must be deleted at once.
 /// Always false while a file is loaded, on a replica and for a slot migration, because the

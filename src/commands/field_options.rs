@@ -8,9 +8,9 @@ use std::ops::Range;
 use super::expire::Conditions;
 use super::string_options::Clock;
 use crate::base::text::error_text;
-use crate::dispatch::cursor::{parse_i32, parse_i64};
-use crate::dispatch::{Context, Cursor};
-use crate::resp::{Args, Error};
+use crate::dispatch::Context;
+use crate::resp::cursor::{parse_i32, parse_i64};
+use crate::resp::{Args, Cursor, Error};
 use crate::value::hash::EXPIRIES_MS;
 
 /// Parses `FIELDS numfields field …` after the key, for commands without options.

@@ -7,11 +7,11 @@ use crate::base::limits::SLOTS;
 use crate::base::numbers::parse_i64;
 use crate::cluster::{SlotSet, all_slots};
 use crate::core::Core;
+use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, Cursor};
 use crate::keyspace::Slot;
 use crate::observe::hot_keys::{HotKeys, Options, Ranking};
-use crate::resp::{Error, Reply};
+use crate::resp::{Cursor, Error, Reply};
 
 /// The default and the greatest value of COUNT.
 const COUNT: (usize, u64) = (10, 64);

@@ -5,10 +5,10 @@ use super::string_options::{Clock, Deadline, ExpiryOption};
 use super::strings::{changed, propagate_set, resolve, string_float, string_i64};
 use crate::base::long_double::LongDouble;
 use crate::base::numbers;
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Expiry, Key};
-use crate::resp::{Error, Reply};
+use crate::resp::{Cursor, Error, Reply};
 use crate::value::{NewValue, Record};
 
 /// The arithmetic of BYINT or BYFLOAT.

@@ -6,10 +6,10 @@ use super::key_batches::for_each_key;
 use super::object::*;
 use super::scan::*;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i32;
 use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key, Lookup};
+use crate::resp::cursor::parse_i32;
 use crate::resp::{Args, Error};
 use crate::value::Record;
 

@@ -3,8 +3,8 @@
 //! the length, one row is enough.
 
 use super::strings::string_bytes;
-use crate::dispatch::{Context, Cursor};
-use crate::resp::{Error, Reply};
+use crate::dispatch::Context;
+use crate::resp::{Cursor, Error, Reply};
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {

@@ -8,12 +8,12 @@ use std::ops::Range;
 use super::typed::{self, reply_element};
 use crate::core::value_limits::of_lists as limits;
 use crate::data::listpack::Needle;
-use crate::dispatch::cursor::{parse_i64, parse_range};
+use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, Cursor};
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key, RecordMut};
-use crate::resp::{Arg, Error, Reply};
+use crate::resp::cursor::{parse_i64, parse_range};
+use crate::resp::{Arg, Cursor, Error, Reply};
 use crate::value::list::{Changed, Direction, End, Limits, Side};
 use crate::value::{List, NewValue, Record, Text, Value};
 

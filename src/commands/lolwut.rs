@@ -3,8 +3,8 @@
 
 use crate::base::rng::Rng;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
 
 /// The maximum size of a drawing. It limits the work that a client can cause.
 const COLUMNS_MAX: i64 = 1000;

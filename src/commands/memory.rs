@@ -5,10 +5,10 @@ mod doctor;
 use crate::base::alloc;
 use crate::core::Core;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::memory::MemoryUsage;
 use crate::observe::system::System;
+use crate::resp::cursor::parse_i64;
 use crate::resp::{Error, Reply};
 
 fn current_usage(ctx: &Context<'_>) -> MemoryUsage {

@@ -10,15 +10,15 @@ use crate::clients::client::{Awaited, Deadline};
 use crate::cluster::{Fence, KeyNames, MigrateStep};
 use crate::core::Core;
 use crate::core::unit::Redacted;
-use crate::dispatch::cursor::{Keyword, parse_i64};
+use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, Cursor};
 use crate::io::net::Destination;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key};
 use crate::migration::{Order, Outcome, Stage};
 use crate::rdb::{Dialect, WriteOptions, dump};
-use crate::resp::{Args, Error, write_header};
+use crate::resp::cursor::{Keyword, parse_i64};
+use crate::resp::{Args, Cursor, Error, write_header};
 use crate::value::Record;
 
 /// The timeout if the client gives 0 or a negative number.

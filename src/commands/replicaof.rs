@@ -3,9 +3,9 @@
 use crate::clients::client::ClientFlags;
 use crate::config::ReplicaOf;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
 
 /// `REPLICAOF <host port | NO ONE>`
 pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -10,10 +10,10 @@ use crate::core::Task;
 use crate::dispatch::Context;
 use crate::dispatch::blocked::{self, NO_AOF};
 use crate::dispatch::command::Categories;
-use crate::dispatch::cursor::{parse_i64, parse_range};
 use crate::dispatch::declare::*;
 use crate::replication::{Ack, OWN_CAPABILITY, Options, PsyncRequest};
 use crate::resp::Error;
+use crate::resp::cursor::{parse_i64, parse_range};
 use crate::shard::Term;
 use crate::snapshot::Contents;
 

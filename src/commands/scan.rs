@@ -2,9 +2,9 @@
 //! SCAN visits. No state is kept between two calls.
 
 use crate::base::{glob, numbers};
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::keyspace::Keyspace;
-use crate::resp::Error;
+use crate::resp::{Cursor, Error};
 use crate::value::{Record, Type};
 
 /// This pattern matches every key, so no comparison is needed.

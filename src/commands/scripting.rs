@@ -59,7 +59,7 @@ fn evaluate(ctx: &mut Context<'_>, by_name: bool, read_only: bool) -> Result<(),
     show(ctx);
     let named =
         if by_name { Some(digest::parse(ctx.args.at(1)).ok_or(Error::NoScript)?) } else { None };
-    let keys = key_count(ctx, crate::dispatch::cursor::parse_i64(ctx.args.at(2))?)?;
+    let keys = key_count(ctx, crate::resp::cursor::parse_i64(ctx.args.at(2))?)?;
     if let Some(mode) = ctx.client.debug_mode {
         if by_name {
             return Err(Error::err("Please use EVAL instead of EVALSHA for debugging"));

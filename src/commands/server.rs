@@ -6,12 +6,12 @@ use crate::cluster::{AdminError, SlotKeys};
 use crate::core::ShutdownOptions;
 use crate::core::info::Sections;
 use crate::core::{Core, Task};
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, one_server, scripts};
 use crate::keyspace::Free;
 use crate::keyspace::Slot;
 use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
 
 use super::lolwut::lolwut;
 

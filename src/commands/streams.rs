@@ -29,11 +29,11 @@ use release::xnack;
 use super::typed;
 use crate::base::text::error_text;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Key, RecordMut};
 use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
 use crate::value::stream::Id;
 use crate::value::{Record, Stream};
 

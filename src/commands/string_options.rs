@@ -1,8 +1,8 @@
 //! The options of SET, MSETEX, DELEX and GETEX, and the expiry arguments of SETEX and PSETEX. This
 //! file does not access keys or the clock.
 
-use crate::dispatch::cursor::{Cursor, parse_i64};
 use crate::resp::Error;
+use crate::resp::cursor::{Cursor, parse_i64};
 
 /// The condition for SET to write the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -13,10 +13,10 @@ use super::string_options::{
 use crate::base::limits::SHARED_STRING_BYTES_MIN;
 use crate::base::long_double::LongDouble;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::{parse_i32, parse_i64};
 use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{self, Free, Key};
+use crate::resp::cursor::{parse_i32, parse_i64};
 use crate::resp::{Error, Reply};
 use crate::value::{NewValue, Record, Type, Value, ValueRef};
 

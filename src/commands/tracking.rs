@@ -7,8 +7,8 @@ use std::ops::Bound::{Included, Unbounded};
 use crate::base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
 use crate::clients::tracking::{ClientTracking, TrackingMode};
 use crate::clients::{Client, ClientId};
-use crate::dispatch::{Context, Cursor};
-use crate::resp::Error;
+use crate::dispatch::Context;
+use crate::resp::{Cursor, Error};
 
 /// The options of CLIENT TRACKING. They may still contradict each other.
 #[derive(Debug, Default)]

@@ -5,9 +5,9 @@ use super::draws::{self, Draw};
 use super::zsets::{begin_members, read_zset, removed, reply_member, reply_scored, zset_mut};
 use crate::base::numbers;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_range;
 use crate::dispatch::declare::*;
 use crate::keyspace::Key;
+use crate::resp::cursor::parse_range;
 use crate::resp::{Args, Error, Protocol, Reply};
 
 // ---- popping members

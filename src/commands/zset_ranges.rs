@@ -11,9 +11,9 @@ use super::zsets::{
 };
 use crate::core::value_limits::of_zsets as limits;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
+use crate::resp::cursor::parse_i64;
 use crate::resp::{Args, Error};
 use crate::value::zset::{LexRange, Limits, ScoreRange};
 use crate::value::{Value, Zset};

@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use super::command::Command;
-use super::cursor::Cursor;
 use super::registry::Table;
 use crate::clients::Client;
 use crate::core::{Actor, CommandId, Core, Unit};
 use crate::keyspace::{Key, Slot};
-use crate::resp::{Args, Output};
+use crate::resp::{Args, Cursor, Output};
 
 /// The parameters of a handler. The fields are public, so that a handler can borrow the keyspace
 /// and the reply separately.

@@ -10,7 +10,6 @@ mod audit;
 pub mod blocked;
 pub mod command;
 pub mod context;
-pub mod cursor;
 pub mod debugging;
 pub mod declare;
 mod due_keys;
@@ -34,5 +33,4 @@ pub mod transaction;
 
 pub use command::Command;
 pub use context::{Context, EventLoop};
-pub use cursor::Cursor;
 pub use registry::{Registered, Table};

@@ -3,6 +3,7 @@
 
 pub mod args;
 pub mod command;
+pub mod cursor;
 pub mod error;
 mod growth;
 pub mod outgoing;
@@ -17,6 +18,7 @@ mod tests;
 
 pub use args::{Arg, Args, ArgsList, Blob, OwnedArgs, Span, blob_bytes};
 pub use command::{command_bytes, write_command};
+pub use cursor::Cursor;
 pub use error::{Error, Redirect};
 pub use growth::{Overflow, ReplyLimits};
 pub use outgoing::Outgoing;

@@ -11,9 +11,9 @@ use crate::config::Config;
 use crate::core::{Core, Now, Task};
 use crate::dispatch::blocked::{End, serve_ready_keys, time_out, unblock};
 use crate::dispatch::declare::*;
-use crate::dispatch::{Context, Table, cursor, execute};
+use crate::dispatch::{Context, Table, execute};
 use crate::keyspace::waiting::WaitFor;
-use crate::resp::{Error, OwnedArgs};
+use crate::resp::{Error, OwnedArgs, cursor};
 use crate::value::ValueRef;
 
 const START_MS: u64 = 1_000_000;

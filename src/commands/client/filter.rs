@@ -9,8 +9,8 @@ use crate::base::numbers::parse_i64;
 use crate::clients::client::{Client, ClientFlags, ClientId};
 use crate::config::OutputClass;
 use crate::core::Core;
-use crate::dispatch::{Context, Cursor};
-use crate::resp::Error;
+use crate::dispatch::Context;
+use crate::resp::{Cursor, Error};
 
 /// The letters that FLAGS accepts. No client of this server has `u`, `i` or `E`.
 const FLAG_LETTERS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";

@@ -7,8 +7,8 @@ use crate::cluster::{AdminError, FailoverKind, HandshakeError, ResetKind, SlotCh
 use crate::core::Task;
 use crate::core::cluster_settings::BUS_PORT_OFFSET;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::keyspace::Slot;
+use crate::resp::cursor::parse_i64;
 use crate::resp::{Args, Error};
 
 /// How long CLUSTER SETSLOT waits for the replicas without TIMEOUT, as in Valkey.

@@ -5,9 +5,9 @@ use super::{FIRST, cluster, parse_ranges, parse_slot, refused, wrong_shape};
 use crate::cluster::KeyState;
 use crate::commands::server::parse_flush;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::keyspace::{Free, Slot};
 use crate::resp::Error;
+use crate::resp::cursor::parse_i64;
 
 /// CLUSTER KEYSLOT key
 pub fn cluster_keyslot(ctx: &mut Context<'_>) -> Result<(), Error> {

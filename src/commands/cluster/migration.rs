@@ -7,12 +7,12 @@ use crate::base::text::error_text;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::cluster::{Cluster, Import, MigrationId, NodeId, NodeIndex, SlotSet, slots_of_ranges};
 use crate::core::Core;
-use crate::dispatch::cursor::parse_i64;
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::io::clock::Now;
 use crate::keyspace::Slot;
 use crate::migration::slots::{Facts, Job, Operation, Outcome, check_start};
-use crate::resp::{Error, Reply};
+use crate::resp::cursor::parse_i64;
+use crate::resp::{Cursor, Error, Reply};
 
 // ---- Valkey's grammar
 

@@ -8,9 +8,9 @@ use crate::base::numbers::parse_i64;
 use crate::cluster::{SlotKeys, all_slots};
 use crate::config::SlotMetrics;
 use crate::core::Core;
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::keyspace::Slot;
-use crate::resp::Error;
+use crate::resp::{Cursor, Error};
 
 /// The name of a figure, the word of `cluster-slot-stats-enabled` that it needs, and its value.
 type Metric = (&'static str, SlotMetrics, fn(&Core, Slot) -> u64);

@@ -4,9 +4,9 @@ use super::{Context, Error};
 use crate::base::alloc;
 use crate::clients::Client;
 use crate::data::hashtable::Stats;
-use crate::dispatch::cursor::parse_i64;
 use crate::keyspace::Lookup;
 use crate::rdb::{WriteOptions, value};
+use crate::resp::cursor::parse_i64;
 use crate::value::list::Repr;
 use crate::value::{Encoding, Record, Value, ValueRef};
 

@@ -9,8 +9,8 @@ use crate::base::numbers::parse_memory;
 use crate::base::text::until_nul;
 use crate::cluster::{Ends, NodeId};
 use crate::core::debug::REPLY_PEAK_RESET_MS;
-use crate::dispatch::cursor::parse_i64;
 use crate::rdb::dump::Checksum;
+use crate::resp::cursor::parse_i64;
 use crate::value::list::LARGE_BYTES;
 
 /// SLOTMIGRATION PREVENT-PAUSE | PREVENT-FAILOVER 0 | 1

@@ -5,10 +5,10 @@ use super::idempotent::{Idempotent, propagate_duplicate};
 use super::propagation::propagate_acknowledged;
 use super::{changed, ids, stream_mut};
 use crate::core::value_limits::{idempotency_window, of_streams};
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::keyspace::Key;
 use crate::keyspace::events::EventClass;
-use crate::resp::Error;
+use crate::resp::{Cursor, Error};
 use crate::value::stream::{
     Counters, Id, Keep, Limits, Message, NewId, Parts, References, Trim, Trimmed, Window,
     content_id,

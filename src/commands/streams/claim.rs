@@ -4,10 +4,10 @@ use super::groups::{Created, no_key_or_group, touch_consumer};
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
 use crate::base::text::error_text;
-use crate::dispatch::cursor::{parse_i64, parse_range};
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::keyspace::Key;
-use crate::resp::{Error, Reply};
+use crate::resp::cursor::{parse_i64, parse_range};
+use crate::resp::{Cursor, Error, Reply};
 use crate::value::Type;
 use crate::value::stream::{self, ConsumerId, Group, Id, Log, Pending};
 

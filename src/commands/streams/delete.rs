@@ -3,10 +3,10 @@
 
 use super::propagation::{propagate_acknowledged, propagate_ids};
 use super::{changed, ids, stream_mut, stream_of};
-use crate::dispatch::cursor::parse_range;
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::keyspace::Key;
-use crate::resp::Error;
+use crate::resp::cursor::parse_range;
+use crate::resp::{Cursor, Error};
 use crate::value::Stream;
 use crate::value::stream::{Acknowledged, Id, References};
 

@@ -2,9 +2,9 @@
 
 use super::{changed_quietly, ids, no_group, stream_mut, stream_of};
 use crate::base::text::error_text;
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::keyspace::Key;
-use crate::resp::Error;
+use crate::resp::{Cursor, Error};
 use crate::value::stream::{ConsumerId, Group, Id};
 use crate::value::{NewValue, Stream, Type, Value};
 

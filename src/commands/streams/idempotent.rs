@@ -2,9 +2,9 @@
 
 use super::{ids, stream_mut, stream_of};
 use crate::core::value_limits::idempotency_window;
-use crate::dispatch::{Context, Cursor};
+use crate::dispatch::Context;
 use crate::keyspace::Key;
-use crate::resp::Error;
+use crate::resp::{Cursor, Error};
 use crate::value::Value;
 use crate::value::stream::{Id, Message, Window};
 

@@ -3,8 +3,7 @@
 use super::super::typed::reply_element;
 use crate::base::numbers;
 use crate::base::text::until_nul;
-use crate::dispatch::Cursor;
-use crate::resp::{Error, Reply};
+use crate::resp::{Cursor, Error, Reply};
 use crate::value::stream::{Entry, Id, NewId};
 
 /// The maximum length of an id in an argument.

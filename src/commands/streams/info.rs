@@ -4,8 +4,8 @@
 use super::{ids, no_group, stream_of};
 use crate::core::value_limits::idempotency_window;
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
 use crate::keyspace::Key;
+use crate::resp::cursor::parse_i64;
 use crate::resp::{Error, Reply};
 use crate::value::Stream;
 use crate::value::stream::{Consumer, Counters, Group, Id, Idempotency, NEVER, Window};

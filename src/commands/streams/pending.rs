@@ -3,7 +3,7 @@
 use super::groups::no_key_or_group;
 use super::{ids, stream_of};
 use crate::dispatch::Context;
-use crate::dispatch::cursor::parse_i64;
+use crate::resp::cursor::parse_i64;
 use crate::resp::{Error, Reply};
 use crate::value::stream::{Group, Id, Pending};
 

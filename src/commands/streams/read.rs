@@ -8,13 +8,13 @@ use super::propagation::{PendingState, propagate_consumer, propagate_pending, pr
 use super::{ids, stream_mut, stream_of};
 use crate::base::text::error_text;
 use crate::clients::client::Deadline;
-use crate::dispatch::cursor::{Keyword, parse_i64};
 use crate::dispatch::keyspec::KeyRef;
-use crate::dispatch::{Context, Cursor, find_keys};
+use crate::dispatch::{Context, find_keys};
 use crate::keyspace::Key;
 use crate::keyspace::waiting::WaitFor;
+use crate::resp::cursor::{Keyword, parse_i64};
 use crate::resp::reply::Deferred;
-use crate::resp::{Args, Error, OwnedArgs, Reply};
+use crate::resp::{Args, Cursor, Error, OwnedArgs, Reply};
 use crate::value::Type;
 use crate::value::stream::{COUNT_MAX, ConsumerId, Counters, Entry, Group, Id, Log, Pending};
 

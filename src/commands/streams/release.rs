@@ -4,9 +4,9 @@
 use super::claim::check_group;
 use super::{ids, stream_mut};
 use crate::base::text::error_text;
-use crate::dispatch::cursor::parse_range;
-use crate::dispatch::{Context, Cursor};
-use crate::resp::Error;
+use crate::dispatch::Context;
+use crate::resp::cursor::parse_range;
+use crate::resp::{Cursor, Error};
 use crate::value::Type;
 use crate::value::stream::{COUNT_MAX, Id, Pending};
 

@@ -1,8 +1,8 @@
 //! Parses the arguments of a command one after another: option names and numbers. The errors are
 //! those of Redis.
 
+use super::{Args, Error};
 use crate::base::numbers;
-use crate::resp::{Args, Error};
 
 /// An option of a command: its keyword, the number of values after the keyword, and its meaning.
 pub type Keyword<T> = (&'static str, usize, T);
