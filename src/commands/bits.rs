@@ -60,9 +60,7 @@ fn edit_string<R>(
 fn changed(ctx: &mut Context<'_>, key: &Key<'_>, count: u64) {
     if count > 0 {
         let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
-        keyspace.signal_modified(db, key);
-        keyspace.notify(EventClass::STRING, "setbit", db, key);
-        keyspace.dirty += count;
+        keyspace.report_edit(db, key, Some((EventClass::STRING, "setbit")), count);
     }
 }
 

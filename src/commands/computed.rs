@@ -33,11 +33,9 @@ pub(super) fn store(ctx: &mut Context<'_>, at: usize, computed: Computed) {
         let is = value.kind();
         let was = keyspace.set(db, &key, value, Expiry::None);
         keyspace.notify_overwrite(db, &key, was, is);
-        keyspace.notify(class, event, db, &key);
-        keyspace.dirty += changes;
+        keyspace.report_change(db, &key, (class, event), changes);
     } else if keyspace.remove(db, &key, free) {
-        keyspace.notify(EventClass::GENERIC, "del", db, &key);
-        keyspace.dirty += 1;
+        keyspace.report_change(db, &key, (EventClass::GENERIC, "del"), 1);
     }
     ctx.client.reply.int(len as i64);
 }

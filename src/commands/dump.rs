@@ -278,8 +278,7 @@ fn parse_expiry(ctx: &Context<'_>, absolute: bool) -> Result<Option<i64>, Error>
 }
 
 fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>) {
-    ctx.core.keyspace.notify(EventClass::GENERIC, event, ctx.client.db, key);
-    ctx.core.keyspace.dirty += 1;
+    ctx.core.keyspace.report_change(ctx.client.db, key, (EventClass::GENERIC, event), 1);
 }
 
 pub const COMMANDS: &[Command] = &[

@@ -22,8 +22,7 @@ pub(super) fn is_past(ctx: &Context<'_>, at_ms: i64) -> bool {
 pub(super) fn delete_as_expired(ctx: &mut Context<'_>, key: &Key<'_>) {
     let free = Free::lazily_if(ctx.core.config.lazyfree_lazy_expire);
     ctx.core.keyspace.remove(ctx.client.db, key, free);
-    ctx.core.keyspace.notify(EventClass::GENERIC, "del", ctx.client.db, key);
-    ctx.core.keyspace.dirty += 1;
+    ctx.core.keyspace.report_change(ctx.client.db, key, (EventClass::GENERIC, "del"), 1);
     ctx.propagate(&[removal(free), key.bytes()]);
 }
 
@@ -126,8 +125,7 @@ fn expire_at(ctx: &mut Context<'_>, clock: Clock) -> Result<(), Error> {
     } else if permitted {
         let keyspace = &mut ctx.core.keyspace;
         keyspace.set_expire(db, &key, Some(at));
-        keyspace.notify(EventClass::GENERIC, "expire", db, &key);
-        keyspace.dirty += 1;
+        keyspace.report_change(db, &key, (EventClass::GENERIC, "expire"), 1);
         if clock != Clock::UnixMillis {
             let mut digits = itoa::Buffer::new();
             ctx.propagate_with(&[(0, b"PEXPIREAT"), (2, digits.format(at).as_bytes())]);
@@ -156,8 +154,7 @@ pub(super) fn persist(ctx: &mut Context<'_>) -> Result<(), Error> {
     let expires = keyspace.lookup_write(db, &key).is_some_and(|record| record.has_expire());
     if expires {
         keyspace.set_expire(db, &key, None);
-        keyspace.notify(EventClass::GENERIC, "persist", db, &key);
-        keyspace.dirty += 1;
+        keyspace.report_change(db, &key, (EventClass::GENERIC, "persist"), 1);
     }
     ctx.client.reply.int(i64::from(expires));
     Ok(())

@@ -67,7 +67,7 @@ impl<'a> Outcome<'a> {
     /// key if no field is left.
     fn report(self, ctx: &mut Context<'_>) {
         let Outcome { set, expiring, persistent, deleted } = self;
-        let changes = set.len().max(expiring.len() + persistent.len() + deleted.len());
+        let mut changes = set.len().max(expiring.len() + persistent.len() + deleted.len());
         if changes == 0 {
             return;
         }
@@ -77,19 +77,16 @@ impl<'a> Outcome<'a> {
         let emptied = matches!(value, Some(ValueRef::Hash(hash)) if hash.is_empty());
         if emptied {
             keyspace.remove(db, &key, Free::Now);
-        } else {
-            keyspace.note_fields(db, &key);
-            keyspace.signal_modified(db, &key);
         }
         let events =
             [("hset", set), ("hexpire", expiring), ("hpersist", persistent), ("hdel", deleted)];
         for (event, fields) in events.into_iter().filter(|(_, fields)| !fields.is_empty()) {
-            keyspace.notify_fields(event, db, &key, fields.into_iter());
+            let count = std::mem::take(&mut changes) as u64;
+            keyspace.report_hash_edit(db, &key, event, fields.into_iter(), count);
         }
         if emptied {
             keyspace.notify(EventClass::GENERIC, "del", db, &key);
         }
-        keyspace.dirty += changes as u64;
     }
 }
 

@@ -77,11 +77,7 @@ fn changed<'f>(
     fields: impl Iterator<Item = &'f [u8]>,
 ) {
     let (key, db) = (ctx.key(1), ctx.client.db);
-    let keyspace = &mut ctx.core.keyspace;
-    keyspace.note_fields_if_any(db, &key);
-    keyspace.signal_modified(db, &key);
-    keyspace.dirty += count as u64;
-    keyspace.notify_fields(event, db, &key, fields);
+    ctx.core.keyspace.report_hash_edit(db, &key, event, fields, count as u64);
 }
 
 pub(super) fn reply_value(reply: &mut Reply, value: Option<Element<'_>>) {

@@ -34,9 +34,7 @@ fn hll_mut(record: RecordMut<'_>) -> Result<&mut Vec<u8>, Error> {
 /// Reports the key as changed, counts `count` changes, and sends the keyspace event.
 fn added(ctx: &mut Context<'_>, key: &Key<'_>, count: u64) {
     let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
-    keyspace.signal_modified(db, key);
-    keyspace.notify(EventClass::STRING, "pfadd", db, key);
-    keyspace.dirty += count;
+    keyspace.report_edit(db, key, Some((EventClass::STRING, "pfadd")), count);
 }
 
 /// PFADD key [element …]
@@ -106,8 +104,7 @@ fn estimate_one(ctx: &mut Context<'_>) -> Result<u64, Error> {
     };
     let estimate = estimate?;
     hll::keep_estimate(string, estimate);
-    keyspace.signal_modified(db, &key);
-    keyspace.dirty += 1;
+    keyspace.report_edit(db, &key, None, 1);
     Ok(estimate)
 }
 

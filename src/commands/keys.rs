@@ -33,8 +33,7 @@ fn delete(ctx: &mut Context<'_>, free: Free) {
     for_each_key(ctx, 1, |ctx, _, key| {
         let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
         if keyspace.remove(db, key, free) {
-            keyspace.notify(EventClass::GENERIC, "del", db, key);
-            keyspace.dirty += 1;
+            keyspace.report_change(db, key, (EventClass::GENERIC, "del"), 1);
             deleted += 1;
         }
     });
@@ -113,8 +112,7 @@ fn rename_source<'a>(ctx: &mut Context<'a>) -> Result<(Key<'a>, Key<'a>), Error>
 fn replace_with_skipped(ctx: &mut Context<'_>, db: usize, target: &Key<'_>) -> bool {
     let was_skipped = ctx.may_lack_skipped_keys();
     if was_skipped && ctx.core.keyspace.remove(db, target, Free::Lazily) {
-        ctx.core.keyspace.notify(EventClass::GENERIC, "del", db, target);
-        ctx.core.keyspace.dirty += 1;
+        ctx.core.keyspace.report_change(db, target, (EventClass::GENERIC, "del"), 1);
     }
     was_skipped
 }
@@ -124,9 +122,8 @@ fn move_value(ctx: &mut Context<'_>, from: &Key<'_>, to: &Key<'_>) {
     let was = keyspace.peek(db, to).map(Record::kind);
     let Some(is) = keyspace.move_key((db, from), (db, to)) else { return };
     keyspace.notify(EventClass::GENERIC, "rename_from", db, from);
-    keyspace.notify(EventClass::GENERIC, "rename_to", db, to);
+    keyspace.report_change(db, to, (EventClass::GENERIC, "rename_to"), 1);
     keyspace.notify_overwrite(db, to, was, is);
-    keyspace.dirty += 1;
 }
 
 /// MOVE key db
@@ -143,8 +140,7 @@ pub(super) fn move_(ctx: &mut Context<'_>) -> Result<(), Error> {
         keyspace.lookup_write(from, &key).is_some() && keyspace.lookup_write(to, &key).is_none();
     if movable && keyspace.move_key((from, &key), (to, &key)).is_some() {
         keyspace.notify(EventClass::GENERIC, "move_from", from, &key);
-        keyspace.notify(EventClass::GENERIC, "move_to", to, &key);
-        keyspace.dirty += 1;
+        keyspace.report_change(to, &key, (EventClass::GENERIC, "move_to"), 1);
     }
     ctx.client.reply.int(i64::from(movable));
     Ok(())
@@ -187,9 +183,8 @@ pub(super) fn copy(ctx: &mut Context<'_>) -> Result<(), Error> {
         let record = record.duplicate(to.bytes());
         let (was, is) = (keyspace.peek(to_db, &to).map(Record::kind), record.kind());
         keyspace.insert_record(to_db, &to, record);
-        keyspace.notify(EventClass::GENERIC, "copy_to", to_db, &to);
+        keyspace.report_change(to_db, &to, (EventClass::GENERIC, "copy_to"), 1);
         keyspace.notify_overwrite(to_db, &to, was, is);
-        keyspace.dirty += 1;
     } else if replace {
         replace_with_skipped(ctx, to_db, &to);
     }

@@ -89,9 +89,7 @@ fn popped_event(end: End) -> &'static str {
 #[inline]
 fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, count: u64) {
     let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
-    keyspace.signal_modified(db, key);
-    keyspace.notify(EventClass::LIST, event, db, key);
-    keyspace.dirty += count;
+    keyspace.report_edit(db, key, Some((EventClass::LIST, event)), count);
 }
 
 /// Does the same as `changed`, after elements were removed. Removes the key if the list is empty.

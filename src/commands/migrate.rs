@@ -326,8 +326,7 @@ fn remove_taken(ctx: &mut Context<'_>, keys: &[Key<'_>], taken: &[usize]) {
     let mut removal: Vec<&[u8]> = vec![b"DEL"];
     for key in taken.iter().map(|&number| &keys[number]) {
         if keyspace.remove(db, key, free) {
-            keyspace.notify(EventClass::GENERIC, "del", db, key);
-            keyspace.dirty += 1;
+            keyspace.report_change(db, key, (EventClass::GENERIC, "del"), 1);
             removal.push(key.bytes());
         }
     }

@@ -80,10 +80,8 @@ pub(super) fn sadd(ctx: &mut Context<'_>) -> Result<(), Error> {
         }
     };
     if added > 0 {
-        keyspace.signal_modified(db, &key);
-        keyspace.notify(EventClass::SET, "sadd", db, &key);
+        keyspace.report_edit(db, &key, Some((EventClass::SET, "sadd")), added as u64);
     }
-    keyspace.dirty += added as u64;
     ctx.client.reply.int(added as i64);
     Ok(())
 }
@@ -104,9 +102,7 @@ pub(super) fn srem(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     if removed > 0 {
         let keyspace = &mut ctx.core.keyspace;
-        keyspace.signal_modified(db, &key);
-        keyspace.notify(EventClass::SET, "srem", db, &key);
-        keyspace.dirty += removed;
+        keyspace.report_edit(db, &key, Some((EventClass::SET, "srem")), removed);
         if is_empty {
             remove_empty(ctx, &key);
         }
@@ -143,9 +139,7 @@ fn move_member(ctx: &mut Context<'_>) -> Result<bool, Error> {
         return Ok(false);
     }
     let is_empty = source.is_empty();
-    keyspace.signal_modified(db, &from);
-    keyspace.notify(EventClass::SET, "srem", db, &from);
-    keyspace.dirty += 1;
+    keyspace.report_edit(db, &from, Some((EventClass::SET, "srem")), 1);
     if is_empty {
         remove_empty(ctx, &from);
     }
@@ -156,9 +150,7 @@ fn move_member(ctx: &mut Context<'_>) -> Result<bool, Error> {
     }
     let destination = keyspace.lookup_again(db, &to).map(set_mut).transpose()?;
     if destination.is_some_and(|set| set.add(member, limits)) {
-        keyspace.dirty += 1;
-        keyspace.signal_modified(db, &to);
-        keyspace.notify(EventClass::SET, "sadd", db, &to);
+        keyspace.report_edit(db, &to, Some((EventClass::SET, "sadd")), 1);
     }
     Ok(true)
 }
@@ -198,9 +190,7 @@ fn pop_one(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Reports the key as changed, counts `count` changes, and sends the keyspace event.
 fn popped(ctx: &mut Context<'_>, key: &Key<'_>, count: usize) {
     let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
-    keyspace.signal_modified(db, key);
-    keyspace.notify(EventClass::SET, "spop", db, key);
-    keyspace.dirty += count as u64;
+    keyspace.report_edit(db, key, Some((EventClass::SET, "spop")), count as u64);
 }
 
 fn pop_counted(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -57,8 +57,7 @@ fn no_group(group: &[u8], key: &Key<'_>) -> Error {
 /// Reports the key as changed, counts `count` changes, and sends the keyspace event.
 #[inline]
 fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, count: u64) {
-    ctx.core.keyspace.signal_modified(ctx.client.db, key);
-    changed_quietly(ctx, event, key, count);
+    ctx.core.keyspace.report_edit(ctx.client.db, key, Some((EventClass::STREAM, event)), count);
 }
 
 /// Does the same as `changed`, but does not report the key as changed. As in Redis, a transaction
@@ -66,8 +65,7 @@ fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, count: u64
 #[inline]
 fn changed_quietly(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>, count: u64) {
     let (keyspace, db) = (&mut ctx.core.keyspace, ctx.client.db);
-    keyspace.notify(EventClass::STREAM, event, db, key);
-    keyspace.dirty += count;
+    keyspace.report_change(db, key, (EventClass::STREAM, event), count);
 }
 
 // ---- reading

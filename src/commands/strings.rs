@@ -99,8 +99,7 @@ fn reply_shared(ctx: &mut Context<'_>, key: &Key<'_>, part: Range<usize>) {
 /// Counts a change of a string, and sends the keyspace event.
 #[inline]
 pub(super) fn changed(ctx: &mut Context<'_>, event: &'static str, key: &Key<'_>) {
-    ctx.core.keyspace.notify(EventClass::STRING, event, ctx.client.db, key);
-    ctx.core.keyspace.dirty += 1;
+    ctx.core.keyspace.report_change(ctx.client.db, key, (EventClass::STRING, event), 1);
 }
 
 /// Sets a key to the argument at `index`, whatever value the key has. Sends the keyspace events.
@@ -299,8 +298,7 @@ fn delete(ctx: &mut Context<'_>, key: &Key<'_>, free: Free) -> bool {
     let db = ctx.client.db;
     let existed = ctx.core.keyspace.remove(db, key, free);
     if existed {
-        ctx.core.keyspace.notify(EventClass::GENERIC, "del", db, key);
-        ctx.core.keyspace.dirty += 1;
+        ctx.core.keyspace.report_change(db, key, (EventClass::GENERIC, "del"), 1);
         ctx.propagate(&[b"DEL", key.bytes()]);
     }
     existed
@@ -388,8 +386,7 @@ pub(super) fn getex(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 fn set_expiry(ctx: &mut Context<'_>, key: &Key<'_>, at: Option<i64>, event: &'static str) {
     ctx.core.keyspace.set_expire(ctx.client.db, key, at);
-    ctx.core.keyspace.notify(EventClass::GENERIC, event, ctx.client.db, key);
-    ctx.core.keyspace.dirty += 1;
+    ctx.core.keyspace.report_change(ctx.client.db, key, (EventClass::GENERIC, event), 1);
     match at {
         Some(at_ms) => {
             let mut digits = itoa::Buffer::new();
@@ -504,7 +501,6 @@ fn add(ctx: &mut Context<'_>, increment: i64) -> Result<(), Error> {
             // The old value was a number, so its string is short. It is freed at once, not by the
             // helper thread.
             drop(record.set_int(sum));
-            ctx.core.keyspace.signal_modified(db, &key);
             sum
         }
         None => {
@@ -512,7 +508,7 @@ fn add(ctx: &mut Context<'_>, increment: i64) -> Result<(), Error> {
             increment
         }
     };
-    changed(ctx, "incrby", &key);
+    ctx.core.keyspace.report_edit(db, &key, Some((EventClass::STRING, "incrby")), 1);
     ctx.client.reply.int(sum);
     Ok(())
 }

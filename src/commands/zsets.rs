@@ -101,9 +101,7 @@ pub(super) fn removed(
     if count == 0 {
         return;
     }
-    keyspace.signal_modified(db, key);
-    keyspace.notify(EventClass::ZSET, event, db, key);
-    keyspace.dirty += count as u64;
+    keyspace.report_edit(db, key, Some((EventClass::ZSET, event)), count as u64);
     if is_empty {
         keyspace.remove(db, key, Free::Now);
         keyspace.notify(EventClass::GENERIC, "del", db, key);
@@ -243,9 +241,12 @@ pub(super) fn add_members<'a>(
     if done.added + done.updated > 0 {
         let (key, db) = (ctx.key(1), ctx.client.db);
         let keyspace = &mut ctx.core.keyspace;
-        keyspace.signal_modified(db, &key);
-        keyspace.notify(EventClass::ZSET, if rules.add { "zincr" } else { "zadd" }, db, &key);
-        keyspace.dirty += (done.added + done.updated) as u64;
+        keyspace.report_edit(
+            db,
+            &key,
+            Some((EventClass::ZSET, if rules.add { "zincr" } else { "zadd" })),
+            (done.added + done.updated) as u64,
+        );
     }
     let reply = &mut ctx.client.reply;
     if rules.add {

@@ -7,6 +7,7 @@ use crate::clients::pubsub::{EventSource, Events, Kind};
 use crate::clients::{Clients, CloseReason, Env};
 use crate::config::TlsAuthClientsUser;
 use crate::forward::{self, Forwarding};
+use crate::keyspace::Listeners;
 use crate::resp::Encoded;
 
 /// Borrows only the fields of an [`Env`], so that the caller may change the other fields.
@@ -134,14 +135,14 @@ impl Core {
     /// evicted. `running` is the client whose command runs or is being checked by the gates.
     #[inline]
     pub fn send_change_messages(&mut self, running: Option<&mut Client>) {
-        if self.keyspace.has_modified() || self.keyspace.has_events() {
+        if self.keyspace.has_changes() || self.keyspace.has_events() {
             self.send_change_messages_now(running);
         }
     }
 
     #[cold]
     fn send_change_messages_now(&mut self, running: Option<&mut Client>) {
-        let (modified, mut events) = (self.keyspace.take_modified(), self.keyspace.take_events());
+        let (changes, mut events) = (self.keyspace.take_changes(), self.keyspace.take_events());
         let pubsub = self.clients.pubsub();
         if pubsub.len(Kind::Channel) + pubsub.len(Kind::Pattern) == 0 && !self.clients.has_feeds() {
             events.clear();
@@ -150,9 +151,9 @@ impl Core {
         let source =
             if self.is_replica() { EventSource::ThisReplica } else { EventSource::ThisPrimary };
         let events = Events { list: &events, turn, source };
-        self.with_clients(|clients, env| clients.announce_changes(env, running, &modified, events));
-        self.keyspace.return_modified(modified);
-        self.keyspace.set_noting_modified(self.clients.tracking().is_in_use());
+        self.with_clients(|clients, env| clients.announce_changes(env, running, &changes, events));
+        self.keyspace.recycle_changes(changes);
+        self.keyspace.set_listening(Listeners::TRACKING, self.clients.tracking().is_in_use());
     }
 
     /// Call this at the end of a turn. Sends messages about changes outside of commands, for

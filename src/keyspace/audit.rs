@@ -5,7 +5,7 @@
 //! Only builds with debug assertions check anything. A wrong access panics.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::hash::hash;
 
@@ -24,6 +24,8 @@ pub struct Allowed {
     /// The hashes of the keys. Keys may be too large for a copy.
     keys: BTreeMap<u64, Use>,
     others: Option<Use>,
+    /// The hashes of those `keys` whose change has reached the journal.
+    journaled: BTreeSet<u64>,
 }
 
 thread_local! {
@@ -34,7 +36,7 @@ thread_local! {
 impl Allowed {
     /// `others` is the use that the command may make of all keys.
     pub fn new(command: &'static str, others: Option<Use>) -> Self {
-        Allowed { command, keys: BTreeMap::new(), others }
+        Allowed { command, keys: BTreeMap::new(), others, journaled: BTreeSet::new() }
     }
 
     /// Adds a key. A key that is added twice keeps the greater right.
@@ -57,6 +59,11 @@ impl Scope {
     /// Lifts the limit for work of the node itself, such as eviction.
     pub fn unlimited() -> Self {
         Scope(ALLOWED.take())
+    }
+
+    /// Whether the journal has got a change of an allowed key in this scope.
+    pub fn has_journaled(&self, key: &[u8]) -> bool {
+        ALLOWED.with_borrow(|it| it.as_ref().is_some_and(|it| it.journaled.contains(&hash(key))))
     }
 }
 
@@ -82,13 +89,24 @@ pub(super) fn any_key(used: Use) {
     }
 }
 
+#[inline(always)]
+pub(super) fn note_journaled(key: &[u8]) {
+    if cfg!(debug_assertions) {
+        ALLOWED.with_borrow_mut(|allowed| {
+            if let Some(Allowed { keys, journaled, .. }) = allowed {
+                journaled.extend(Some(hash(key)).filter(|hash| keys.contains_key(hash)));
+            }
+        });
+    }
+}
+
 fn check(key: Option<&[u8]>, used: Use) {
     // The crash report reads keys, too.
     if std::thread::panicking() {
         return;
     }
     ALLOWED.with_borrow(|allowed| {
-        let Some(Allowed { command, keys, others }) = allowed else { return };
+        let Some(Allowed { command, keys, others, .. }) = allowed else { return };
         let right = key.and_then(|key| keys.get(&hash(key)).copied()).max(*others);
         assert!(
             right >= Some(used),

@@ -6,8 +6,8 @@ use super::Key;
 use super::deletions::Deletions;
 use super::events::{EventClass, Events};
 use super::garbage::{Bin, Free};
+use super::journal::{Cause, Journal};
 use super::local_expiry::LocalKeys;
-use super::modified::{Cause, Modified};
 use super::waiting::Waiting;
 use super::watched::Watched;
 use crate::value::{Record, Type};
@@ -44,7 +44,7 @@ pub(super) struct Effects {
     pub(super) stats: KeyspaceStats,
     pub(super) events: Events,
     pub(super) watched: Watched,
-    pub(super) modified: Modified,
+    pub(super) journal: Journal,
     pub(super) local: LocalKeys,
     pub(super) waiting: Waiting,
     pub(super) bin: Bin,
@@ -97,7 +97,7 @@ impl Effects {
             stats: KeyspaceStats::default(),
             events: Events::default(),
             watched: Watched::new(databases),
-            modified: Modified::default(),
+            journal: Journal::default(),
             local: LocalKeys::default(),
             waiting: Waiting::new(databases),
             bin: Bin::default(),
@@ -119,7 +119,7 @@ impl Effects {
     #[inline]
     pub(super) fn touch_by(&mut self, cause: Cause, db: usize, key: &[u8], exists: bool) {
         self.watched.touch(db, key, exists);
-        self.modified.note(key, cause);
+        self.journal.note_key(db, key, cause);
     }
 
     /// Handles all side effects of an expired record that was removed.

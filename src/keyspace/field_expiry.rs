@@ -4,7 +4,7 @@
 //! no time.
 
 use super::events::EventClass;
-use super::modified::Cause;
+use super::journal::Cause;
 use super::slot_table::Probe;
 use super::{ExpireMode, Key, Keyspace, Slot};
 use crate::base::limits::FIELDS_EXPIRED_PER_STEP;
@@ -38,8 +38,7 @@ impl Keyspace {
 
     /// Removes expired fields of a hash before it is read, if a read may remove them. One call
     /// may remove only some fields, so readers must skip expired fields. Reports `hexpired`, and
-    /// `del` if the last field was removed. Reports the key as changed, like
-    /// [`Keyspace::signal_modified`].
+    /// `del` if the last field was removed. Reports the key as changed.
     #[inline]
     pub fn expire_fields_to_read(&mut self, db: usize, key: &Key<'_>) {
         if !self.dbs[db].field_expiries().is_empty() && self.expire_mode == ExpireMode::Remove {
@@ -76,6 +75,7 @@ impl Keyspace {
         self.effects.deletions.fields(db, key.bytes, vec![field.into()]);
         self.effects.stats.expired_subkeys += 1;
         self.effects.events.notify_fields("hexpired", db, key.bytes, [field].into_iter());
+        self.effects.touch_by(Cause::Server, db, key.bytes, true);
         if emptied {
             self.remove_emptied(db, key);
         }
@@ -100,18 +100,9 @@ impl Keyspace {
     }
 
     /// Must be called after fields of a hash, or their expiries, were changed through a reference.
-    pub fn note_fields(&mut self, db: usize, key: &Key<'_>) {
+    pub(super) fn note_fields(&mut self, db: usize, key: &Key<'_>) {
         if let Some(mut record) = self.lookup_again(db, key) {
             record.update_lists();
-        }
-    }
-
-    /// Does the same as [`Keyspace::note_fields`] after a change that cannot give a hash its first
-    /// field expiry.
-    #[inline]
-    pub fn note_fields_if_any(&mut self, db: usize, key: &Key<'_>) {
-        if !self.dbs[db].field_expiries().is_empty() {
-            self.note_fields(db, key);
         }
     }
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::modified::Cause;
+use super::journal::{Cause, Change};
 use super::slot_table::TableKind;
 use super::{Free, Key, Keyspace, Slot, SlotSet};
 
@@ -18,6 +18,7 @@ impl Keyspace {
         if hidden != self.hidden {
             self.dbs.iter_mut().for_each(|db| db.set_hidden(hidden.clone()));
             self.hidden = hidden;
+            self.effects.journal.note(Change::Hidden);
         }
     }
 

@@ -27,8 +27,8 @@ mod field_expiry;
 mod frozen;
 mod garbage;
 mod hidden;
+pub mod journal;
 mod local_expiry;
-pub mod modified;
 mod sharding;
 mod slot;
 mod slot_set;
@@ -52,6 +52,7 @@ pub use access::AccessMode;
 pub use defrag::DefragStats;
 pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
 pub use garbage::{Free, Garbage};
+pub use journal::Listeners;
 pub use sharding::Sharding;
 pub use slot::{Slot, SlotFinder};
 pub use slot_set::{SLOT_BYTES, SlotSet, all_slots};
@@ -69,7 +70,7 @@ use defrag::Defrag;
 use deletions::Deletion;
 use effects::Effects;
 use events::{Event, EventClass};
-use modified::Cause;
+use journal::Cause;
 use slot_table::{Probe, TableKind};
 use snapshot::Snapshot;
 use waiting::{ReadyKey, Serving, WaitFor, WaiterId};
@@ -401,7 +402,7 @@ impl Keyspace {
 
     /// Looks up a key for writing. An expired key counts as missing, and [`ExpireMode`] decides
     /// whether it is removed. Updates the access time. After a change of the value, the caller must
-    /// call [`Keyspace::signal_modified`].
+    /// call [`Keyspace::report_edit`].
     #[inline]
     pub fn lookup_write(&mut self, db: usize, key: &Key<'_>) -> Option<RecordMut<'_>> {
         let clock = self.expiry_clock();
@@ -475,7 +476,7 @@ impl Keyspace {
     // ---- changes
 
     /// Sets a key to a value. Returns the type of the old value. Updates the access time, and
-    /// reports the key as changed, like [`Keyspace::signal_modified`]. If the key did not exist,
+    /// reports the key as changed. If the key did not exist,
     /// reports the event `new`. An expired key counts as missing. Clients that are blocked on this
     /// key are served after the command, if the value has the type that they need.
     pub fn set(
@@ -521,7 +522,7 @@ impl Keyspace {
     }
 
     /// Stores a key that a lookup has not found. Reports the event `new`, and reports the key as
-    /// changed, like [`Keyspace::signal_modified`]. An expired key that was hidden from the lookup
+    /// changed. An expired key that was hidden from the lookup
     /// is overwritten.
     pub fn insert(
         &mut self,
@@ -536,8 +537,7 @@ impl Keyspace {
     }
 
     /// Stores a record with its own expiry and access time. The record's key must be `key`.
-    /// Discards an existing record. Reports the event `new`, and reports the key as changed, like
-    /// [`Keyspace::signal_modified`]. Used by COPY.
+    /// Discards an existing record. Reports the event `new`, and reports the key as changed. Used by COPY.
     pub fn insert_record(&mut self, db: usize, key: &Key<'_>, record: Record) {
         debug_assert_eq!(key.bytes, record.key());
         self.store(db, key, record);
@@ -587,8 +587,7 @@ impl Keyspace {
         lfu.or(idle).unwrap_or(self.access.fresh())
     }
 
-    /// Removes a key. Returns whether it existed and had not expired. Reports the key as changed,
-    /// like [`Keyspace::signal_modified`].
+    /// Removes a key. Returns whether it existed and had not expired. Reports the key as changed.
     pub fn remove(&mut self, db: usize, key: &Key<'_>, free: Free) -> bool {
         let taken = self.extract(db, key, Cause::Command);
         let existed = taken.is_some();
@@ -604,7 +603,7 @@ impl Keyspace {
     }
 
     /// Gives a record another key or database (RENAME, MOVE). Discards an existing record there.
-    /// Reports both keys as changed, like [`Keyspace::signal_modified`]. Returns the type of the
+    /// Reports both keys as changed. Returns the type of the
     /// value, or `None` if the key is missing or has expired.
     pub fn move_key(&mut self, from: (usize, &Key<'_>), to: (usize, &Key<'_>)) -> Option<Type> {
         if self.snapshot.is_active()
@@ -638,7 +637,7 @@ impl Keyspace {
     }
 
     /// Sets, changes or removes the expiry of a key. Returns whether the key exists. Reports the
-    /// key as changed, like [`Keyspace::signal_modified`].
+    /// key as changed.
     pub fn set_expire(&mut self, db: usize, key: &Key<'_>, expire_at: Option<i64>) -> bool {
         let Some(mut record) = self.lookup_again(db, key) else { return false };
         record.set_expire(expire_at);
@@ -648,8 +647,7 @@ impl Keyspace {
     }
 
     /// Returns the bytes of a string for editing. The command must have looked up the key. The
-    /// encoding becomes `raw`. Returns `None` if the key has no string. Reports the key as changed,
-    /// like [`Keyspace::signal_modified`].
+    /// encoding becomes `raw`. Returns `None` if the key has no string. Reports the key as changed.
     pub fn text_mut(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Text> {
         self.effects.touch(db, key.bytes, true);
         self.stamp_change(db, key);
@@ -669,20 +667,6 @@ impl Keyspace {
         self.set(db, key, NewValue::Int(n), Expiry::Keep).is_some()
     }
 
-    /// Reports a key as changed. Must be called after a value was changed through a reference.
-    /// Breaks transactions that watch the key, and invalidates client-side caches (Redis:
-    /// signalModifiedKey).
-    #[inline]
-    pub fn signal_modified(&mut self, db: usize, key: &Key<'_>) {
-        if !self.effects.watched.is_empty() {
-            let exists = self.dbs[db].get(key).is_some();
-            self.effects.watched.touch(db, key.bytes, exists);
-        }
-        self.effects.modified.note(key.bytes, Cause::Command);
-        self.effects.local.note(db, key.bytes);
-        self.stamp_change(db, key);
-    }
-
     /// Stores the time of a change in the record, if eviction needs this time.
     #[inline]
     fn stamp_change(&mut self, db: usize, key: &Key<'_>) {
@@ -697,19 +681,7 @@ impl Keyspace {
         self.effects.events.notify(class, name, db, key.bytes);
     }
 
-    /// Reports an event of a hash. `fields` are the fields that the event concerns.
-    #[inline]
-    pub fn notify_fields<'f>(
-        &mut self,
-        name: &'static str,
-        db: usize,
-        key: &Key<'_>,
-        fields: impl Iterator<Item = &'f [u8]>,
-    ) {
-        self.effects.events.notify_fields(name, db, key.bytes, fields);
-    }
-
-    /// Whether [`Keyspace::notify_fields`] uses the fields.
+    /// Whether [`Keyspace::report_hash_edit`] uses the fields.
     #[inline]
     pub fn reports_fields(&self) -> bool {
         self.effects.events.reports_fields()

@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 
 use super::events::EventClass;
-use super::modified::Cause;
+use super::journal::Cause;
 use super::slot_table::TableKind;
 use super::{ExpireMode, Free, Keyspace, Slot};
 use crate::data::hashtable::Stats;
@@ -161,8 +161,7 @@ impl Keyspace {
         (0..self.dbs.len()).map(|db| self.flush_slot(db, slot, free)).sum()
     }
 
-    /// Removes all keys of a slot at once. Returns their number. Reports every key as changed, like
-    /// [`Keyspace::signal_modified`].
+    /// Removes all keys of a slot at once. Returns their number. Reports every key as changed.
     pub fn flush_slot(&mut self, db: usize, slot: Slot, free: Free) -> usize {
         if self.count_in_slot(db, slot) == 0 {
             return 0;
@@ -177,7 +176,7 @@ impl Keyspace {
         let effects = &self.effects;
         if !effects.watched.is_empty()
             || !effects.waiting.is_empty()
-            || effects.modified.is_enabled()
+            || effects.journal.has_listeners()
         {
             for record in table.iter() {
                 self.effects.touch_by(Cause::Server, db, record.key(), false);

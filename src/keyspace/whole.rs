@@ -2,6 +2,7 @@
 
 use super::audit::{self, Use};
 use super::db::{Db, Tables};
+use super::journal::Change;
 use super::watched::Replacement;
 use super::{Free, Key, Keyspace, SlotSet};
 use crate::value::Record;
@@ -20,12 +21,12 @@ impl Keyspace {
         if only_slot.is_none_or(|slot| self.snapshot.is_limited_to(slot)) {
             self.cancel_slot_snapshot();
         }
-        self.effects.modified.note_flush();
         for index in range {
             let dbs = std::mem::take(&mut self.dbs);
             self.touch_replaced(index, &dbs[index], None);
             self.dbs = dbs;
             self.effects.local.clear(index);
+            self.effects.journal.note(Change::Cleared { db: index });
             let keys = self.dbs[index].stored_keys();
             removed += keys;
             self.adopt_frozen_tables(index, None);
@@ -65,6 +66,7 @@ impl Keyspace {
             self.flushes += 1;
             self.schedule_local_keys();
             self.effects.local.swap(a, b);
+            self.effects.journal.note(Change::Swapped(a, b));
             let mut dbs = std::mem::take(&mut self.dbs);
             self.touch_replaced(a, &dbs[a], Some(&dbs[b]));
             self.touch_replaced(b, &dbs[b], Some(&dbs[a]));
@@ -91,11 +93,11 @@ impl Keyspace {
     /// Replaces all databases. Reports all old and new keys as changed. The old databases are freed
     /// in the background.
     pub fn replace_all(&mut self, others: Databases) {
-        self.effects.modified.note_flush();
         let old = std::mem::take(&mut self.dbs);
         for (index, (old, new)) in old.iter().zip(&others.0).enumerate() {
             self.touch_replaced(index, old, Some(new));
             self.effects.local.clear(index);
+            self.effects.journal.note(Change::Cleared { db: index });
         }
         self.dbs = others.0;
         self.flushes += 1;

@@ -12,7 +12,7 @@ use crate::clients::client::{Blocked, ClientFlags};
 use crate::clients::{Client, Clients, Env, Slots, WriteList};
 use crate::keyspace::Slot;
 use crate::keyspace::events::Event;
-use crate::keyspace::modified::ModifiedKeys;
+use crate::keyspace::journal::Changes;
 use crate::resp::{Encoded, Protocol, Reply, encode_push};
 
 /// A push message. It is encoded when the first receiver of each protocol version needs it.
@@ -317,13 +317,15 @@ impl Clients {
         &mut self,
         env: &Env<'_>,
         mut running: Option<&mut Client>,
-        modified: &ModifiedKeys,
+        changes: &Changes,
         events: Events<'_>,
     ) {
         let deferred =
             |running: &Option<&mut Client>| running.as_ref().map_or(0, |c| c.pushes.len());
         let before = deferred(&running);
-        self.invalidate_modified(env, &mut running, modified);
+        if self.tracking.is_in_use() {
+            self.invalidate_modified(env, &mut running, changes);
+        }
         let invalidations = deferred(&running) - before;
         self.publish_events(env, running.as_deref_mut(), events);
         if let Some(client) = running {

@@ -10,7 +10,7 @@ use crate::acl::Access;
 use crate::clients::client::ClientFlags;
 use crate::clients::pubsub::Push;
 use crate::clients::{Client, ClientId, Clients, Env};
-use crate::keyspace::modified::{Cause, ModifiedKeys};
+use crate::keyspace::journal::{Cause, Change, Changes};
 use crate::resp::{Protocol, Reply};
 
 /// The channel for RESP2 clients.
@@ -81,17 +81,19 @@ impl Clients {
         &mut self,
         env: &Env<'_>,
         running: RunningClient<'_, '_>,
-        modified: &ModifiedKeys,
+        changes: &Changes,
     ) {
         let changed_by = running.as_ref().map(|client| client.id);
-        for (key, cause) in modified.iter() {
+        for (change, key) in changes.iter() {
+            // As in Redis, keys with the same name in different databases are the same key.
+            let Change::Key { cause, .. } = change else { continue };
             if !self.tracking.prefixes.is_empty() {
                 let by = if cause == Cause::Command { changed_by } else { None };
                 self.tracking.prefixes.note(key, by);
             }
             self.invalidate(env, running, key);
         }
-        if modified.flushed() {
+        if changes.iter().any(|(change, _)| matches!(change, Change::Cleared { .. })) {
             self.invalidate_all(env, running);
         }
     }

@@ -15,7 +15,7 @@ use super::{Client, ClientId, Clients, Env};
 use crate::base::CommandId;
 use crate::base::limits::TRACKING_LONG_KEY_BYTES_MAX;
 use crate::base::rng::Rng;
-use crate::keyspace::Keyspace;
+use crate::keyspace::{Keyspace, Listeners};
 use broadcast::Prefixes;
 use table::TrackingTable;
 
@@ -179,7 +179,7 @@ impl Clients {
         }
         client.tracking_bytes = settings.heap_bytes();
         client.tracking = Some(Box::new(settings));
-        keyspace.set_noting_modified(true);
+        keyspace.set_listening(Listeners::TRACKING, true);
     }
 
     /// Turns tracking off (Redis: disableTracking). The keys that the client has read stay in the
@@ -191,7 +191,7 @@ impl Clients {
         }
         self.tracking.clients -= 1;
         client.tracking_bytes = 0;
-        keyspace.set_noting_modified(self.tracking.is_in_use());
+        keyspace.set_listening(Listeners::TRACKING, self.tracking.is_in_use());
     }
 
     /// Records that a client has read a key.
