@@ -249,8 +249,7 @@ impl Core {
     /// could not join again.
     pub fn drop_data(&mut self) {
         self.run_own_unit("slot-del", None, |core| {
-            core.keyspace.flush(None, Free::Lazily);
-            core.scripts.flush_libraries();
+            core.with_snapshots(|_, data| data.clear(Free::Lazily));
             if core.log.is_wanted() {
                 core.log.push(0, [&b"FLUSHALL"[..]].into_iter());
                 core.log.push(0, [&b"FUNCTION"[..], b"FLUSH"].into_iter());

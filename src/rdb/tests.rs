@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::reader::{Checksum, Damage, Item, Reader};
 use super::version::VERSION_MAX;
-use super::writer::{Collector, FileOptions, FileWriter, Form, Part, Parts};
+use super::writer::{Collector, Extras, FileOptions, FileWriter, Form, Part, Parts};
 use super::{Corrupt, Dialect, ReadLimits, opcode};
 use crate::base::crc64;
 use crate::base::text::from_hex;
@@ -139,7 +139,6 @@ fn options() -> FileOptions {
         used_memory: 1_000_000,
         position: None,
         has_keys: true,
-        functions: Vec::new(),
         shard_entries: Vec::new(),
         divisor: 1,
     }
@@ -173,10 +172,11 @@ fn write_to<W: io::Write>(
     mut file: W,
     keyspace: &mut Keyspace,
     options: &FileOptions,
+    extras: Extras,
     accesses: Accesses,
 ) -> io::Result<W> {
     let (sender, parts) = channel();
-    let collector = Collector::begin(keyspace, options, sender);
+    let collector = Collector::begin(keyspace, options, extras, sender);
     keyspace.begin_snapshot(Box::new(collector), accesses);
     while keyspace.snapshot_step(1000) == Step::More {}
     let mut writer = FileWriter::new(&mut file, options);
@@ -187,14 +187,16 @@ fn write_to<W: io::Write>(
 }
 
 fn written(keyspace: &mut Keyspace, options: &FileOptions, accesses: Accesses) -> Vec<u8> {
-    write_to(Vec::new(), keyspace, options, accesses).expect("memory takes everything")
+    write_to(Vec::new(), keyspace, options, Extras::default(), accesses)
+        .expect("memory takes everything")
 }
 
 #[test]
 fn our_files_are_like_those_of_redis() {
     let libraries = [b"#!lua name=x\nreturn 1".to_vec()];
-    let options = FileOptions { functions: libraries.to_vec(), ..options() };
-    let file = written(&mut keyspace(&expected()), &options, Accesses::None);
+    let extras = Extras { functions: libraries.to_vec(), ..Extras::default() };
+    let mut keyspace = keyspace(&expected());
+    let file = write_to(Vec::new(), &mut keyspace, &options(), extras, Accesses::None).unwrap();
     let contents = read(&file[..], true).unwrap();
     assert_eq!(contents.keys, expected());
     assert_eq!(contents.functions, libraries);
@@ -273,7 +275,7 @@ fn a_write_copies_no_value_of_medium_size() {
         let (key, (sender, _parts)) = (keyspace.key(b"k"), channel());
         keyspace.cancel_snapshot();
         keyspace.insert(0, &key, NewValue::Owned(value), None);
-        let collector = Collector::begin(&keyspace, &options(), sender);
+        let collector = Collector::begin(&keyspace, &options(), Extras::default(), sender);
         keyspace.begin_snapshot(Box::new(collector), Accesses::None);
         assert_eq!(keyspace.write_needs_copy(0, &key), is_copied);
     }
@@ -287,7 +289,7 @@ fn writes_to_a_lent_string_do_not_reach_the_file() {
             let options = FileOptions { form, compress: false, ..options() };
             let (mut keyspace, (sender, parts)) = (keyspace(&keys), channel());
             let expected = written(&mut keyspace, &options, Accesses::None);
-            let collector = Collector::begin(&keyspace, &options, sender);
+            let collector = Collector::begin(&keyspace, &options, Extras::default(), sender);
             keyspace.begin_snapshot(Box::new(collector), Accesses::None);
             let text = keyspace.text_mut(0, &keyspace.key(b"k")).unwrap();
             [0, len / 2, len - 20].into_iter().for_each(|at| text.part_mut(at..at + 5000).fill(1));
@@ -320,7 +322,8 @@ fn a_full_disk_is_an_error() {
             Ok(())
         }
     }
-    let full = write_to(Full, &mut keyspace(&expected()), &options(), Accesses::None);
+    let full =
+        write_to(Full, &mut keyspace(&expected()), &options(), Extras::default(), Accesses::None);
     assert_eq!(full.err().map(|error| error.kind()), Some(ErrorKind::StorageFull));
 }
 

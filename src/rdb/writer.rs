@@ -8,6 +8,7 @@
 
 use std::io::{self, Write};
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::commands;
 use super::output::Output;
@@ -76,12 +77,24 @@ pub struct FileOptions {
     /// replica could use it.
     pub position: Option<(Position, usize)>,
     pub has_keys: bool,
-    /// The texts of all function libraries.
-    pub functions: Vec<Vec<u8>>,
     /// The state of the shard that belongs to the keys (`cluster::entries`).
     pub shard_entries: Vec<Vec<u8>>,
     /// Divides the limits up to which values are copied (snapshot-limits-divisor).
     pub divisor: usize,
+}
+
+/// The names and values of AUX fields. The thread of the [`FileWriter`] computes them.
+pub type AuxFields = Box<dyn Iterator<Item = (&'static str, Vec<u8>)> + Send>;
+
+/// The data without keys.
+#[derive(Default)]
+pub struct Extras {
+    /// The texts of function libraries.
+    pub functions: Vec<Vec<u8>>,
+    /// For a file of commands: encoded commands with their databases. They precede the keys.
+    pub commands: Vec<(usize, Arc<[u8]>)>,
+    /// For an RDB file. These fields follow the keys, so that no write waits for them.
+    pub fields: Vec<AuxFields>,
 }
 
 /// Some records. All bytes are encoded, except those in `raw`.
@@ -132,6 +145,7 @@ pub enum Part {
     /// Tables that the keyspace has removed, with their records. The piece before them has selected
     /// their database.
     Tables(Remains),
+    Fields(AuxFields),
     /// The end of a complete file.
     End,
 }
@@ -146,7 +160,7 @@ impl Part {
                     + piece.uses.capacity() * size_of::<Used>()
             }
             Part::Batch(batch) => batch.heap_bytes(),
-            Part::Lent(..) | Part::Head(_) | Part::Tables(_) | Part::End => 0,
+            Part::Lent(..) | Part::Head(_) | Part::Tables(_) | Part::Fields(_) | Part::End => 0,
         }
     }
 }
@@ -173,54 +187,62 @@ pub struct Collector<P: Parts> {
     sharding: Sharding,
     /// The parts that wait for the end of a frozen table, and their weight. `None` between tables.
     held: Option<(Vec<Part>, Charge)>,
+    last_fields: Vec<AuxFields>,
     divisor: usize,
 }
 
 impl<P: Parts> Collector<P> {
-    /// Begins a file. Writes its header, the function libraries, and the number of keys in each
-    /// database.
-    pub fn begin(keyspace: &Keyspace, options: &FileOptions, parts: P) -> Self {
-        let (mut piece, form, divisor) = (Piece::default(), options.form, options.divisor);
-        let sharding = keyspace.sharding();
-        if let Form::Commands { stamp_s } = options.form {
-            commands::write_header(&mut piece.bytes, stamp_s, &options.functions);
-            for entry in &options.shard_entries {
-                crate::resp::write_command(&mut piece.bytes, [&b"PING"[..], entry].into_iter());
-            }
-            return Collector {
-                parts,
-                piece,
-                form,
-                compress: false,
-                db: None,
-                sharding,
-                held: None,
-                divisor,
-            };
+    /// Begins a file with all that precedes the keys.
+    pub fn begin(keyspace: &Keyspace, options: &FileOptions, mut extras: Extras, parts: P) -> Self {
+        let mut collector = Collector {
+            parts,
+            piece: Piece::default(),
+            form: options.form,
+            compress: options.compress && matches!(options.form, Form::Rdb { .. }),
+            db: None,
+            sharding: keyspace.sharding(),
+            held: None,
+            last_fields: std::mem::take(&mut extras.fields),
+            divisor: options.divisor,
+        };
+        match options.form {
+            Form::Commands { stamp_s } => collector.begin_commands(stamp_s, options, &extras),
+            Form::Rdb { .. } => collector.begin_rdb(keyspace, options, &extras),
         }
-        let strings = WriteOptions { compress: options.compress };
-        write_facts(&mut piece.bytes, options, file_version(keyspace, options.form));
+        collector
+    }
+
+    fn begin_commands(&mut self, stamp_s: Option<u64>, options: &FileOptions, extras: &Extras) {
+        let out = &mut self.piece.bytes;
+        commands::write_header(out, stamp_s, &extras.functions);
+        for entry in &options.shard_entries {
+            crate::resp::write_command(out, [&b"PING"[..], entry].into_iter());
+        }
+        for (db, commands) in &extras.commands {
+            self.choose(*db);
+            self.piece.bytes.extend_from_slice(commands);
+        }
+    }
+
+    /// Writes the header, the function libraries, and the number of keys in each database.
+    fn begin_rdb(&mut self, keyspace: &Keyspace, options: &FileOptions, extras: &Extras) {
+        let out = &mut self.piece.bytes;
+        write_facts(out, options, file_version(keyspace, options.form));
         if keyspace.is_cluster() {
-            let sharded = keyspace.ordinary_databases().to_string();
-            write_aux(&mut piece.bytes, SHARDING_FIELD, sharded.as_bytes());
+            write_aux(out, SHARDING_FIELD, keyspace.ordinary_databases().to_string().as_bytes());
         }
-        for text in &options.functions {
-            library::write(&mut piece.bytes, text, strings);
+        for text in &extras.functions {
+            library::write(out, text, WriteOptions { compress: options.compress });
         }
-        let compress = options.compress;
-        let mut collector =
-            Collector { parts, piece, form, compress, db: None, sharding, held: None, divisor };
-        if !options.has_keys {
-            return collector;
-        }
-        for db in (0..keyspace.databases()).filter(|&db| keyspace.dbsize(db) > 0) {
-            collector.choose(db);
-            let out = &mut collector.piece.bytes;
+        for db in
+            (0..keyspace.databases()).filter(|&db| options.has_keys && keyspace.dbsize(db) > 0)
+        {
+            self.choose(db);
+            let out = &mut self.piece.bytes;
             out.push(opcode::RESIZE_DB);
             length::write(out, keyspace.dbsize(db) as u64);
             length::write(out, keyspace.expires_len(db) as u64);
         }
-        collector
     }
 
     #[inline]
@@ -366,6 +388,10 @@ impl<P: Parts> Recorder for Collector<P> {
 
     fn end(&mut self) {
         if !matches!(self.form, Form::Commands { .. }) {
+            for fields in std::mem::take(&mut self.last_fields) {
+                self.ship();
+                self.parts.send(Part::Fields(fields));
+            }
             self.piece.bytes.push(opcode::EOF);
         }
         self.ship();
@@ -504,6 +530,14 @@ impl<W: Write> FileWriter<W> {
                 self.end_element();
                 keys += 1;
             }),
+            Part::Fields(mut fields) => {
+                while self.failure.is_none()
+                    && let Some((name, value)) = fields.next()
+                {
+                    write_aux(&mut self.piece, name, &value);
+                    self.end_element();
+                }
+            }
             Part::End => self.end(),
         }
         self.failure.take().map_or(Ok(keys), Err)

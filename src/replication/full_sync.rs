@@ -267,7 +267,7 @@ impl Replication {
             _ => announced_keys(source, options).map(|keys| keys.or(Some(u64::MAX))),
         };
         rewind(source)?;
-        let has_data = env.keyspace.total_keys() > 0 || env.scripts.figures().libraries > 0;
+        let has_data = env.with_snapshots(|_, data| data.has_data());
         let needs_survey = has_data && source.file().is_some();
         match keys.map_err(|error| self.unloadable(&error, env))? {
             None => sync.is_starved = true,
@@ -434,8 +434,8 @@ impl Replication {
     /// Deletes all keys and functions of a replica. After this, only a full sync is possible.
     pub fn remove_data(&mut self, env: &mut Env<'_>) {
         self.close_sessions(env, |_| true);
-        env.keyspace.flush(None, Free::lazily_if(env.config.replica_lazy_flush));
-        env.scripts.flush_libraries();
+        let free = Free::lazily_if(env.config.replica_lazy_flush);
+        env.with_snapshots(|_, data| data.clear(free));
         env.cluster.iter_mut().for_each(|cluster| cluster.clear_entries());
         env.actions.push(Action::ForgetChanges);
         self.data = DataState::Removed;

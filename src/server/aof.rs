@@ -108,8 +108,7 @@ impl EventLoop {
         }
         let old_position = core.replication.position(&core.log);
         self.finish_aof(core);
-        core.keyspace.flush(None, Free::Now);
-        core.scripts.flush_libraries();
+        core.with_snapshots(|_, data| data.clear(Free::Now));
         let begun = self.begin_aof_load(core, Some(Reload { client, old_position }));
         if !begun.inspect_err(|error| log::warn!("{error}")).unwrap_or(false) {
             // The node has only a part of its data, which must not replace the files.

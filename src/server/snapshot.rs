@@ -199,8 +199,7 @@ fn on_file_slice(core: &mut Core, slice: FileSlice) -> bool {
 
 fn load_again(core: &mut Core, how: Reload) -> io::Result<()> {
     if !how.noflush {
-        core.keyspace.flush(None, Free::Now);
-        core.scripts.flush_libraries();
+        core.with_snapshots(|_, data| data.clear(Free::Now));
     }
     let options = LoadOptions { replaces: how.merge, ..core.load_options() };
     let slice = core.with_snapshots(|snapshots, env| snapshots.reload(options, env))?;

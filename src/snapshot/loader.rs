@@ -270,7 +270,11 @@ impl<R: Read> Loader<R> {
         if arrives {
             self.reader.begin_item();
         }
-        match self.reader.next_item() {
+        let item = self.reader.next_item();
+        if let Ok(item @ (Item::Aux { .. } | Item::Function(_))) = &item {
+            env.keyless().into_iter().try_for_each(|data| data.load(item, replaces))?;
+        }
+        match item {
             Ok(Item::Key(entry)) => {
                 self.keys += 1;
                 if !keeps_expired && entry.expire_at.is_some_and(|at| at < env.now.unix_ms() as i64)
@@ -294,9 +298,7 @@ impl<R: Read> Loader<R> {
                     _ => note_fact(name, value, &mut figures.load, env.now.unix_s()),
                 }
             }
-            Ok(Item::Function(text)) => {
-                env.scripts.load_library(text, replaces).map_err(LoadError::Function)?;
-            }
+            Ok(Item::Function(_)) => {}
             Ok(Item::EmptyKey(key)) => {
                 self.empty_keys += 1;
                 if self.empty_keys <= EMPTY_KEYS_LOGGED {

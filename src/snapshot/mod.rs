@@ -22,6 +22,7 @@
 //! | `mod.rs` | when a snapshot starts, and what its end means |
 //! | `writer.rs` | the job and its worker |
 //! | `loader.rs` | puts the items of a snapshot into the keyspace, in slices |
+//! | `keyless.rs` | the data without keys: function libraries, and the definitions of indexes |
 //! | `rdb_file.rs` | loads the node's RDB file, at the start and for DEBUG RELOAD |
 //! | `survey.rs` | reads a snapshot without loading it, before a replica removes its data |
 //! | `skipped.rs` | refuses or skips the keys of types that this server does not have |
@@ -29,6 +30,7 @@
 //!
 //! `rdb/version.rs` has the versions and dialects of Redis and Valkey.
 
+mod keyless;
 mod loader;
 mod paths;
 mod rdb_file;

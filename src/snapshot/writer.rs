@@ -31,7 +31,7 @@ use crate::io::net::Waker;
 use crate::io::worker::{self, Handle, Step, Thread, Unparker, Worker, block_until};
 use crate::keyspace::snapshot::{self as walk, Accesses, Recorder, Room};
 use crate::keyspace::{Keyspace, SlotSet};
-use crate::rdb::writer::{Collector, FileOptions, FileWriter, Form, Part, Parts};
+use crate::rdb::writer::{Collector, Extras, FileOptions, FileWriter, Form, Part, Parts};
 use crate::value::frozen::Meter;
 
 /// The worker of a stream begins no part while this many pieces wait. So only a large value makes
@@ -147,11 +147,12 @@ impl Job {
         paths: Paths,
         extent: Extent,
         waker: Option<Waker>,
-        env: Env<'_>,
+        mut env: Env<'_>,
     ) -> io::Result<Job> {
         assert!(env.scripts.running.is_none(), "a snapshot must not begin inside a script");
         let origin = if let Extent::All(origin) = &extent { origin.clone() } else { None };
         let options = file_options(purpose, origin, &env);
+        let extras = extras(purpose, &mut env);
         let Env { config, keyspace, now, .. } = env;
         let (cpulist, is_incremental) = match purpose {
             Purpose::Base => (&config.aof_rewrite_cpulist, config.aof_rewrite_incremental_fsync),
@@ -176,7 +177,7 @@ impl Job {
         })?;
         let unparker = worker.unparker().clone();
         let outbox = Outbox { parts, shared: Arc::clone(&shared), unparker, is_complete: false };
-        let mut collector = Collector::begin(keyspace, &options, outbox);
+        let mut collector = Collector::begin(keyspace, &options, extras, outbox);
         match extent {
             Extent::Slots(slots) => keyspace.begin_slot_snapshot(Box::new(collector), slots),
             Extent::All(_) if options.has_keys => {
@@ -304,6 +305,18 @@ impl Job {
     }
 }
 
+fn contents(purpose: Purpose) -> Contents {
+    if let Purpose::ReplicaStream(contents, _) = purpose { contents } else { Contents::ALL }
+}
+
+fn extras(purpose: Purpose, env: &mut Env<'_>) -> Extras {
+    let mut extras = Extras::default();
+    if purpose != Purpose::Slots {
+        env.keyless().iter().for_each(|data| data.save(contents(purpose), &mut extras));
+    }
+    extras
+}
+
 fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> FileOptions {
     let (config, now_s) = (env.config, env.now.unix_s());
     let form = match purpose {
@@ -318,11 +331,7 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
             Form::Rdb { is_base: purpose == Purpose::Base, dialect: file_dialect(config) }
         }
     };
-    let contents = match purpose {
-        Purpose::ReplicaStream(contents, _) => contents,
-        Purpose::Slots => Contents { keys: true, functions: false },
-        _ => Contents::ALL,
-    };
+    let contents = contents(purpose);
     FileOptions {
         form,
         compress: config.rdbcompression,
@@ -333,7 +342,6 @@ fn file_options(purpose: Purpose, origin: Option<Origin>, env: &Env<'_>) -> File
         used_memory: alloc::used_memory(),
         position: if purpose == Purpose::Base { None } else { origin },
         has_keys: contents.keys,
-        functions: if contents.functions { env.scripts.library_texts() } else { Vec::new() },
         shard_entries: match env.cluster {
             Some((cluster, end)) if contents.keys && purpose != Purpose::Slots => {
                 cluster.snapshot_entries(end)
