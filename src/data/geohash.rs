@@ -69,7 +69,7 @@ pub struct Point {
 
 impl Point {
     /// Returns the nearest point that lies in a cell. The upper ends of the world do not.
-    fn in_cells(self) -> Point {
+    pub fn in_cells(self) -> Point {
         const MARGIN: f64 = 1e-9;
         Point {
             longitude: self.longitude.min(LONGITUDES.max - MARGIN),

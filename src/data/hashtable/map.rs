@@ -2,11 +2,18 @@
 //! entries at once when it grows, and would keep its largest size.
 
 use std::fmt::{self, Debug, Formatter};
+use std::sync::Arc;
 
 use super::{Entry, Table};
 use crate::base::hash::hash;
 
 impl<E: Entry> Entry for Box<E> {
+    fn key(&self) -> &[u8] {
+        E::key(self)
+    }
+}
+
+impl<E: Entry> Entry for Arc<E> {
     fn key(&self) -> &[u8] {
         E::key(self)
     }
