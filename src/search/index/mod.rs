@@ -21,6 +21,7 @@ pub mod tests;
 
 use std::borrow::Cow;
 
+use crate::data::prefetch::prefetch;
 use crate::resp::Error;
 use crate::search::schema::text::Languages;
 use crate::search::schema::{Definition, Field, FieldFlags, Kind, Language};
@@ -193,6 +194,13 @@ impl Postings {
 
     pub fn record(&self, id: DocId) -> Option<Record<'_>> {
         self.records.get(id).map(|bytes| Record(bytes))
+    }
+
+    /// Begins to load the records of a few dozen documents that the caller judges next.
+    pub fn prefetch(&self, ids: &[DocId]) {
+        for record in ids.iter().filter_map(|&id| self.records.get(id)) {
+            prefetch(record.as_ptr());
+        }
     }
 
     /// Returns a document's first value in `field`, which must be NUMERIC.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! record:   score f32, length f32, top frequency f32, language u8, sections ordered by field
-//! section:  field varint, count varint, width u8, position bits u8, `count` values of `width` bytes
+//! section:  field varint, count varint, width u8, position bits u8, values of `width` bytes
 //! ```
 //!
 //! A field has a section unless it is missing. All values of a section have the width of the
@@ -73,6 +73,7 @@ impl<'a> Record<'a> {
         self.sections().find(|section| section.field == field)
     }
 
+    #[inline]
     fn varint(self, offset: &mut usize) -> usize {
         let (mut number, mut shift) = (0, 0);
         loop {
@@ -109,6 +110,7 @@ impl Section<'_> {
         self.len
     }
 
+    #[inline]
     fn value(&self, index: usize) -> u64 {
         let bytes = self.bytes[(index + 1) * usize::from(self.width)..].first_chunk();
         u64::from_le_bytes(*bytes.expect("the index is in the section")) >> (64 - 8 * self.width)
@@ -118,6 +120,7 @@ impl Section<'_> {
         (0..self.len).map(move |index| self.value(index))
     }
 
+    #[inline]
     pub fn term(&self, index: usize) -> TermId {
         (self.value(index) >> self.position_bits) as TermId
     }
@@ -127,14 +130,24 @@ impl Section<'_> {
         (self.value(index) & ((1 << self.position_bits) - 1)) as u32
     }
 
+    /// Returns a Bloom filter of the terms: it has at least the bit `term % 64` of each. In a short
+    /// text, that rules out the forms of a word faster than a search for each.
+    pub fn term_filter(&self) -> u64 {
+        if self.len > 16 {
+            return u64::MAX;
+        }
+        (0..self.len).fold(0, |bits, index| bits | 1 << (self.term(index) % 64))
+    }
+
     /// Returns the indexes at which a term occurs.
     pub fn occurrences(&self, term: TermId) -> Range<usize> {
-        let (mut start, mut end) = (0, self.len);
-        while start < end {
-            let middle = start.midpoint(end);
-            (start, end) =
-                if self.term(middle) < term { (middle + 1, end) } else { (start, middle) };
+        let (mut start, mut left) = (0, self.len);
+        while left > 0 {
+            let (step, is_below) = (left.div_ceil(2), self.term(start + (left - 1) / 2) < term);
+            start += std::hint::select_unpredictable(is_below, step, 0);
+            left -= step;
         }
+        let mut end = start;
         while end < self.len && self.term(end) == term {
             end += 1;
         }

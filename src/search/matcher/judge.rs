@@ -64,7 +64,7 @@ impl Judge<'_> {
             if of_operand.is_empty() {
                 continue;
             }
-            self.allowance.spend(4 + 2 * windows.len() + of_all.len());
+            self.allowance.spend(12 + 2 * windows.len() + of_all.len());
             windows.add(&of_operand);
             // Without an order, a later operand may still fill a gap.
             if nearness.in_order && !windows.are_near() {
@@ -100,7 +100,7 @@ impl Judge<'_> {
         let (mut literal, mut others) = (None, None);
         let language = self.header.language.bit();
         for (section, field) in self.postings.texts(self.record) {
-            self.allowance.spend(1);
+            self.allowance.spend(4 + forms.others.len() / 4);
             if !scope.contains(section.field) {
                 continue;
             }
@@ -114,11 +114,15 @@ impl Judge<'_> {
                     positions.extend(found.map(|index| section.position(index)));
                 }
             };
-            if let Some(term) = forms.literal {
+            let filter = if forms.others.is_empty() { u64::MAX } else { section.term_filter() };
+            let may_have = |term| filter >> (term % 64) & 1 != 0;
+            if let Some(term) = forms.literal
+                && may_have(term)
+            {
                 count(term, &mut literal);
             }
             for &(term, languages) in &forms.others {
-                if field.is_stemmed && languages & language != 0 {
+                if may_have(term) && field.is_stemmed && languages & language != 0 {
                     count(term, &mut others);
                 }
             }
@@ -139,7 +143,7 @@ impl Judge<'_> {
             if !scope.contains(section.field) {
                 continue;
             }
-            self.allowance.spend(1 + section.len());
+            self.allowance.spend(4 + 4 * section.len());
             for index in 0..section.len() {
                 let term = section.term(index);
                 let is_first = index == 0 || section.term(index - 1) != term;
@@ -171,7 +175,7 @@ impl Judge<'_> {
     fn of_hits(&mut self, mut hits: Vec<(TermId, f64)>) -> Option<f64> {
         let Some(scoring) = &self.matcher.scoring else { return hits.first().map(|_| 0.0) };
         let terms = self.postings.terms();
-        self.allowance.spend(10 * hits.len());
+        self.allowance.spend(30 * hits.len());
         hits.sort_by_key(|&(term, _)| terms.term(term).text());
         hits.chunk_by(|a, b| a.0 == b.0).fold(None, |total, run| {
             let idf = scoring.idf(terms.term(run[0].0).docs.len());
@@ -196,7 +200,7 @@ impl Judge<'_> {
                 values.any(|geohash| circle.contains(geohash))
             }
             Filter::Tags { exact, patterns } => {
-                self.allowance.spend((4 + (exact.len() + 1).ilog2() as usize) * section.len());
+                self.allowance.spend((10 + 4 * (exact.len() + 1).ilog2() as usize) * section.len());
                 let tags = self.postings.tag_dictionary(field).expect("the parser checks fields");
                 values.map(|id| tags.term(id as TermId).text()).any(|tag| {
                     exact.binary_search_by_key(&tag, Vec::as_slice).is_ok()

@@ -102,7 +102,7 @@ impl Matcher {
     }
 
     /// Returns the score if the document exists and matches. A score is never NaN. `in_range` says
-    /// whether the document is in the nth vector range. It is not asked if the answer cannot matter.
+    /// whether the document is in the nth vector range. It is asked only if that can matter.
     pub fn judge(
         &mut self,
         postings: &Postings,
@@ -111,7 +111,7 @@ impl Matcher {
         in_range: &mut dyn FnMut(usize) -> bool,
     ) -> Option<f64> {
         self.refresh(postings);
-        allowance.spend(4);
+        allowance.spend(10);
         let record = postings.record(id)?;
         let header = record.header();
         Judge { matcher: self, postings, record, header, allowance, in_range }.score()

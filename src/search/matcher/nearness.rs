@@ -25,9 +25,10 @@ impl Windows {
         if self.operands == 1 {
             self.spans.extend(positions.iter().map(|&position| (position, position)));
         } else if self.nearness.in_order {
+            let mut rest = positions.iter().copied().peekable();
             self.spans.retain_mut(|(_, last)| {
-                let next = positions.get(positions.partition_point(|position| position <= last));
-                let Some(&next) = next else { return false };
+                while rest.next_if(|position| position <= last).is_some() {}
+                let Some(&next) = rest.peek() else { return false };
                 *last = next;
                 true
             });

@@ -148,6 +148,7 @@ impl Planner<'_> {
             self.allowance.spend(self.postings.terms().term(term).docs.add_to(&mut docs));
         }
         let in_each_field = self.postings.text_fields().all(|(field, text)| {
+            self.allowance.spend(1);
             scope.contains(field) && (text.is_stemmed || forms.others.is_empty())
         });
         let languages = self.postings.languages();
@@ -190,7 +191,7 @@ impl Planner<'_> {
                 let tags = self.postings.tag_dictionary(field).expect("the parser checks fields");
                 while let Some(tag) = exact.get(task.done) {
                     let cost = tags.find(tag).map(|id| tags.term(id).docs.add_to(&mut task.docs));
-                    self.allowance.spend(20 + cost.unwrap_or(0));
+                    self.allowance.spend(50 + cost.unwrap_or(0));
                     self.finish_part(task)?;
                 }
                 while let Some(pattern) = patterns.get(task.done - exact.len()) {
@@ -217,7 +218,7 @@ impl Planner<'_> {
             if let Some(expansion) = &mut task.expansion {
                 expansion.terms.insert(id);
             }
-            10 + terms.term(id).docs.add_to(&mut task.docs)
+            30 + terms.term(id).docs.add_to(&mut task.docs)
         };
         while !task.terms.step(terms, pattern, self.allowance, &mut add) {
             if task.terms.visited > limit {
@@ -249,7 +250,7 @@ impl Planner<'_> {
                     task.docs.insert(id);
                 }
                 task.next_key = (key, id + 1);
-                self.allowance.spend(if circle.is_some() { 14 } else { 4 });
+                self.allowance.spend(if circle.is_some() { 20 } else { 6 });
                 self.go_on()?;
             }
             task.next_key = (0, 0);

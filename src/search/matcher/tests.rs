@@ -210,7 +210,8 @@ proptest! {
             let point = Point { longitude, latitude: center.latitude + within(reach) };
             let score = point.in_cells().to_score();
             let circle = Circle { center, radius_m: center.distance_m(Point::of_score(score)) };
-            let is_covered = scan::geohashes(circle).iter().any(|keys| keys.contains(&(score as u64)));
+            let ranges = scan::geohashes(circle);
+            let is_covered = ranges.iter().any(|keys| keys.contains(&(score as u64)));
             prop_assert!(is_covered, "{circle:?} {point:?}");
         }
     }

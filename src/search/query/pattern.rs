@@ -68,11 +68,11 @@ impl Pattern {
     pub fn matches(&self, text: &[u8], allowance: &mut Allowance) -> bool {
         match self {
             Pattern::Glob(glob) => {
-                allowance.spend(4 + text.len() * glob.len().div_ceil(16) / 2);
+                allowance.spend(12 + text.len() * glob.len().div_ceil(16) / 2);
                 glob::matches(glob, text)
             }
             Pattern::Fuzzy { word, distance } => {
-                allowance.spend(4 + word.len() * word.len().div_ceil(8) + text.len() / 8);
+                allowance.spend(12 + word.len() * word.len().div_ceil(8) + text.len() / 8);
                 !text.is_empty() && is_within(word, &String::from_utf8_lossy(text), *distance)
             }
         }

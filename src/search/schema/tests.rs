@@ -4,8 +4,9 @@ use super::*;
 use crate::resp::{Cursor, OwnedArgs, Protocol, Reply};
 
 pub fn with_cursor<R>(line: &str, read: impl FnOnce(&mut Cursor<'_>) -> R) -> R {
+    let line = format!("command {line}");
     let args = OwnedArgs::from_parts(line.split_whitespace().map(str::as_bytes));
-    read(&mut Cursor::new(args.args(), 0))
+    read(&mut Cursor::new(args.args(), 1))
 }
 
 pub fn definition(line: &str) -> Definition {
