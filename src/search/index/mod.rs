@@ -183,7 +183,8 @@ impl Postings {
     fn terms_of(&self, record: Option<Record<'_>>) -> Vec<u64> {
         let mut terms = Vec::new();
         for (section, _) in record.into_iter().flat_map(|record| self.texts(record)) {
-            terms.extend((0..section.len()).map(|index| u64::from(section.term(index))));
+            terms.reserve(section.len());
+            terms.extend(section.terms().map(u64::from));
         }
         terms
     }
@@ -237,6 +238,7 @@ impl Postings {
         self.columns[field].present.as_ref()
     }
 
+    #[inline]
     fn text_field(&self, field: usize) -> Option<TextField> {
         match self.columns.get(field)?.values {
             Values::Text(text) => Some(text),

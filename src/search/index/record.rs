@@ -130,13 +130,14 @@ impl Section<'_> {
         (self.value(index) & ((1 << self.position_bits) - 1)) as u32
     }
 
-    /// Returns a Bloom filter of the terms: it has at least the bit `term % 64` of each. In a short
-    /// text, that rules out the forms of a word faster than a search for each.
-    pub fn term_filter(&self) -> u64 {
-        if self.len > 16 {
-            return u64::MAX;
-        }
-        (0..self.len).fold(0, |bits, index| bits | 1 << (self.term(index) % 64))
+    /// Yields the term of each word. That is faster than a call of [`Self::term`] for each.
+    pub fn terms(&self) -> impl Iterator<Item = TermId> {
+        let (width, shift) = (usize::from(self.width), 64 - 8 * self.width + self.position_bits);
+        let mut rest = self.bytes;
+        std::iter::from_fn(move || {
+            rest = rest.get(width..)?;
+            Some(u64::from_le_bytes(*rest.first_chunk()?).unbounded_shr(shift.into()) as TermId)
+        })
     }
 
     /// Returns the indexes at which a term occurs.

@@ -98,34 +98,21 @@ impl Judge<'_> {
     fn word(&mut self, nth: usize, mut positions: Positions<'_>) -> Option<f64> {
         let (forms, scope) = (&self.matcher.forms[nth], &self.matcher.query.words[nth].scope);
         let (mut literal, mut others) = (None, None);
-        let language = self.header.language.bit();
         for (section, field) in self.postings.texts(self.record) {
-            self.allowance.spend(4 + forms.others.len() / 4);
+            self.allowance.spend(2);
             if !scope.contains(section.field) {
                 continue;
             }
-            let mut count = |term, frequency: &mut Option<f64>| {
-                let found = section.occurrences(term);
-                self.allowance.spend(3 + found.len() / 4);
-                if !found.is_empty() {
-                    *frequency.get_or_insert(0.0) += found.len() as f64 * field.weight;
-                }
+            self.allowance.spend(4 + 2 * forms.others.len());
+            let language = if field.is_stemmed { self.header.language.bit() } else { 0 };
+            forms.search(&section, language, |term, found| {
+                self.allowance.spend(1 + found.len() / 4);
+                let sum = if Some(term) == forms.literal { &mut literal } else { &mut others };
+                *sum.get_or_insert(0.0) += found.len() as f64 * field.weight;
                 if let Some(positions) = &mut positions {
                     positions.extend(found.map(|index| section.position(index)));
                 }
-            };
-            let filter = if forms.others.is_empty() { u64::MAX } else { section.term_filter() };
-            let may_have = |term| filter >> (term % 64) & 1 != 0;
-            if let Some(term) = forms.literal
-                && may_have(term)
-            {
-                count(term, &mut literal);
-            }
-            for &(term, languages) in &forms.others {
-                if may_have(term) && field.is_stemmed && languages & language != 0 {
-                    count(term, &mut others);
-                }
-            }
+            });
         }
         let literal = literal.map(|frequency| self.of_term(frequency, forms.literal_idf));
         let score = match others {
@@ -144,9 +131,9 @@ impl Judge<'_> {
                 continue;
             }
             self.allowance.spend(4 + 4 * section.len());
-            for index in 0..section.len() {
-                let term = section.term(index);
-                let is_first = index == 0 || section.term(index - 1) != term;
+            let mut before = None;
+            for term in section.terms() {
+                let is_first = before.replace(term) != Some(term);
                 if is_first && self.fits(nth, term) {
                     let found = section.occurrences(term);
                     hits.push((term, found.len() as f64 * field.weight));

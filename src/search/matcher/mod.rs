@@ -17,9 +17,11 @@ mod scoring;
 #[cfg(test)]
 mod tests;
 
+use std::ops::Range;
+
 use roaring::RoaringBitmap;
 
-use crate::search::index::{Dictionary, Postings, TermId};
+use crate::search::index::{Dictionary, Postings, Section, TermId};
 use crate::search::query::{Query, Word};
 use crate::search::schema::text::Languages;
 use crate::search::work::Allowance;
@@ -28,6 +30,9 @@ use judge::Judge;
 use plan::{Planner, Task};
 pub use scan::TermScan;
 use scoring::Scoring;
+
+/// Up to this many words, reading all is faster than a binary search for each form of a word.
+const SHORT_TEXT_WORDS: usize = 24;
 
 pub struct Matcher {
     query: Query,
@@ -56,6 +61,8 @@ struct Forms {
     /// The other terms with the stem of the word. They match only in fields with stems, and in
     /// documents of these languages.
     others: Vec<(TermId, Languages)>,
+    /// A Bloom filter of `others`, with the bit `term % 64` for each.
+    others_filter: u64,
     /// The inverse document frequencies stay as they were at first, so all scores are comparable.
     literal_idf: f64,
     others_idf: f64,
@@ -150,6 +157,33 @@ impl Forms {
         self.others.retain(|&(id, _)| Some(id) != self.literal);
         // A sum of floats depends on its order, and a replica may have other numbers for its terms.
         self.others.sort_by_key(|&(id, _)| terms.term(id).text());
+        self.others_filter = self.others.iter().fold(0, |bits, (id, _)| bits | 1 << (id % 64));
+    }
+
+    /// Passes each form in a text to `found`, with indexes at which it occurs. `language` is that
+    /// of the text, or 0 if the text has no stems.
+    fn search(
+        &self,
+        text: &Section<'_>,
+        language: Languages,
+        mut found: impl FnMut(TermId, Range<usize>),
+    ) {
+        let others = || self.others.iter().filter(|form| form.1 & language != 0).map(|form| form.0);
+        if text.len() <= SHORT_TEXT_WORDS {
+            for (index, term) in text.terms().enumerate() {
+                let may_be_other = self.others_filter >> (term % 64) & 1 != 0;
+                if Some(term) == self.literal || may_be_other && others().any(|id| id == term) {
+                    found(term, index..index + 1);
+                }
+            }
+        } else {
+            for term in self.literal.into_iter().chain(others()) {
+                let indexes = text.occurrences(term);
+                if !indexes.is_empty() {
+                    found(term, indexes);
+                }
+            }
+        }
     }
 
     fn all(&self) -> impl Iterator<Item = TermId> {

@@ -34,8 +34,10 @@ impl Doc {
         let mut values = Vec::new();
         for field in [0, 1, 2, 2, 3, 3, 4] {
             let words = Vec::from_iter((0..random.usize(1..5)).map(|_| word(random)));
+            // Long texts have a fingerprint, and are searched in another way.
+            let filler = " filler".repeat(if random.u8(..4) == 0 { SHORT_TEXT_WORDS } else { 0 });
             let value = match field {
-                0 | 1 => words.join(if random.bool() { " the " } else { ", " }) + &" ".repeat(50),
+                0 | 1 => words.join(if random.bool() { " the " } else { ", " }) + &filler,
                 2 => words.join(" ,"),
                 3 => random.i8(-4..4).to_string(),
                 _ => format!("{},0", random.i8(-4..4)),
