@@ -181,7 +181,7 @@ fn parse_markup(cursor: &mut Cursor<'_>, option: &str) -> Result<Vec<u8>, Error>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::search::index::Postings;
+    use crate::search::postings::Postings;
     use crate::search::query::tests::query;
     use crate::search::schema::tests::{definition, with_cursor};
 

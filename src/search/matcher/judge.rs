@@ -5,7 +5,7 @@ use std::ops::RangeBounds;
 
 use super::Matcher;
 use super::nearness::{self, Windows};
-use crate::search::index::{Header, Postings, Record, TermId, unpack_number};
+use crate::search::postings::{Header, Postings, Record, TermId, unpack_number};
 use crate::search::query::{Filter, Nearness, Node};
 use crate::search::work::Allowance;
 

@@ -21,7 +21,7 @@ use std::ops::Range;
 
 use roaring::RoaringBitmap;
 
-use crate::search::index::{Dictionary, Postings, Section, TermId};
+use crate::search::postings::{Dictionary, Postings, Section, TermId};
 use crate::search::query::{Query, Word};
 use crate::search::schema::text::Languages;
 use crate::search::work::Allowance;

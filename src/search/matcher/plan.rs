@@ -10,7 +10,7 @@ use std::ops::Range;
 use roaring::RoaringBitmap;
 
 use super::{Candidates, Expansion, Forms, TermScan, scan};
-use crate::search::index::{Dictionary, Postings};
+use crate::search::postings::{Dictionary, Postings};
 use crate::search::query::{Circle, Filter, Nearness, Node, Pattern, Query};
 use crate::search::work::Allowance;
 use crate::search::{DocId, DocSet};

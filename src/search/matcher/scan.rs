@@ -3,7 +3,7 @@
 use std::ops::{Bound, Range};
 
 use crate::data::geohash::{Outline, Shape};
-use crate::search::index::{Dictionary, TermId, number_key};
+use crate::search::postings::{Dictionary, TermId, number_key};
 use crate::search::query::{Circle, Interval, Pattern};
 use crate::search::work::Allowance;
 

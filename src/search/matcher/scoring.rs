@@ -1,7 +1,7 @@
 //! The formulas of the scorers. They follow Redis's documentation, and the exact values that the
 //! tests of client libraries expect. Only words and patterns on TEXT fields add to a score.
 
-use crate::search::index::{Header, Postings};
+use crate::search::postings::{Header, Postings};
 use crate::search::query::{Query, Scorer};
 
 /// The parameters of Okapi BM25. Redis's scores show the rounding of `K1` to 32 bits.

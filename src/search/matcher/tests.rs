@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::data::geohash::Point;
-use crate::search::index::tests::content;
-use crate::search::index::{Content, Stats};
+use crate::search::postings::tests::content;
+use crate::search::postings::{Content, Stats};
 use crate::search::query::Circle;
 use crate::search::query::tests::query;
 use crate::search::schema::tests::definition;
