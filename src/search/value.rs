@@ -56,6 +56,7 @@ impl Value {
     }
 
     /// Returns a number, or the number that a text spells. As in Redis, an empty text is 0.
+    #[inline]
     pub fn to_number(&self) -> Option<f64> {
         match self {
             Value::Number(number) => Some(*number),
@@ -139,13 +140,11 @@ impl Value {
     }
 
     /// Shared memory counts for each of its owners.
+    #[inline]
     pub fn heap_bytes(&self) -> usize {
         match self {
             Value::Text(text) => ARC_BYTES + text.len(),
-            Value::List(items) => {
-                let inner: usize = items.iter().map(Value::heap_bytes).sum();
-                ARC_BYTES + size_of_val(&**items) + inner
-            }
+            Value::List(items) => list_bytes(items),
             _ => 0,
         }
     }
@@ -221,6 +220,10 @@ impl PartialEq for Value {
 }
 
 impl Eq for Value {}
+
+fn list_bytes(items: &[Value]) -> usize {
+    ARC_BYTES + size_of_val(items) + items.iter().map(Value::heap_bytes).sum::<usize>()
+}
 
 /// Removes the sign of a zero, and the sign and payload of a NaN.
 fn canonical(number: f64) -> f64 {

@@ -107,7 +107,7 @@ impl Grouper {
                 reducer.add(state, row, &mut self.context);
             }
         }
-        let lookup = 4 + (self.table.len() >> 10).min(40) + self.key.len() / BYTES_PER_UNIT;
+        let lookup = 14 + (self.table.len() >> 10).min(40) + self.key.len() / BYTES_PER_UNIT;
         allowance.spend(lookup + self.columns.len() + std::mem::take(&mut self.context.units));
         Ok(has_more)
     }

@@ -130,8 +130,8 @@ impl Pipeline {
     /// Takes one row, at the start or after [`Poll::NeedsInput`].
     pub fn push(&mut self, mut row: Row) {
         assert!(self.feed == Feed::Input && self.moving.is_none(), "no input is needed");
-        if self.role != Role::Merger {
-            debug_assert_eq!(row.values.len(), self.layout.inputs.len());
+        debug_assert!(self.role == Role::Merger || row.values.len() == self.layout.inputs.len());
+        if self.role != Role::Merger && row.values.len() < self.layout.width {
             row.values.resize(self.layout.width, Value::Missing);
             for (input, &column) in self.layout.input_columns.iter().enumerate().rev() {
                 row.values.swap(input, column);

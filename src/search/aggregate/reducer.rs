@@ -95,9 +95,18 @@ impl Reducer {
     }
 
     /// Each item of a list counts as a value, except for FIRST_VALUE.
+    #[inline]
     pub fn add(&self, state: &mut State, row: &[Value], context: &mut Context) {
-        let value = self.column.map_or(&Value::Number(1.0), |column| &row[column]);
-        context.units += 1 + value.heap_bytes() / BYTES_PER_UNIT;
+        context.units += 1;
+        match (self.column, state) {
+            (Some(column), state) => self.add_value(state, &row[column], row, context),
+            (None, State::Number(count)) => *count += 1.0,
+            (None, _) => unreachable!("only COUNT has no column"),
+        }
+    }
+
+    fn add_value(&self, state: &mut State, value: &Value, row: &[Value], context: &mut Context) {
+        context.units += 2 + value.heap_bytes() / BYTES_PER_UNIT;
         let numbers = value.items().iter().filter_map(Value::to_number);
         match state {
             State::Number(kept) => numbers.for_each(|number| self.fold(kept, number)),
