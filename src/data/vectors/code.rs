@@ -101,6 +101,27 @@ struct Parts<'a> {
     body: &'a [u8],
 }
 
+impl Parts<'_> {
+    #[inline(always)]
+    fn estimate(&self, other: &Parts<'_>, metric: Metric) -> f64 {
+        // On average, a code is farther away than its vector. That would hide a narrow code among
+        // wide ones.
+        let (dot, bias) = match (self.is_wide, other.is_wide) {
+            (false, false) => (f64::from(dot_bytes(self.body, other.body)), 0.0),
+            (true, true) => (dot_wide(self.body, other.body, true), 0.0),
+            (true, false) => (dot_wide(self.body, other.body, false), other.error * other.error),
+            (false, true) => (dot_wide(other.body, self.body, false), self.error * self.error),
+        };
+        let (dot, squares) = (dot * (self.scale * other.scale), self.square + other.square - bias);
+        match metric {
+            Metric::L2 => squares - 2.0 * dot,
+            // Unlike `1 - dot`, this form has a small error for a small angle.
+            Metric::Cosine => squares / 2.0 - dot,
+            Metric::InnerProduct => 1.0 - dot,
+        }
+    }
+}
+
 impl Code {
     #[inline]
     fn parts(&self) -> Parts<'_> {
@@ -124,7 +145,7 @@ impl Code {
     }
 
     #[inline]
-    pub fn prefetch(&self) {
+    fn prefetch(&self) {
         let (start, mut offset) = (self.0.as_ptr(), 0);
         let end = self.0.len().min(PREFETCH_BYTES_MAX);
         while offset < end {
@@ -133,24 +154,36 @@ impl Code {
         }
     }
 
-    /// The distance between the codes, which is finite. Both were made for `metric`.
-    #[inline]
+    /// Finite, and at most the distance between the codes. Both were made for `metric`.
     pub fn estimate(&self, other: &Code, metric: Metric) -> f64 {
-        let (a, b) = (self.parts(), other.parts());
-        let dot = match (a.is_wide, b.is_wide) {
-            (false, false) => f64::from(dot_bytes(a.body, b.body)),
-            (true, is_wide) => dot_wide(a.body, b.body, is_wide),
-            (false, true) => dot_wide(b.body, a.body, false),
-        } * (a.scale * b.scale);
-        match metric {
-            Metric::L2 => a.square + b.square - 2.0 * dot,
-            // Unlike `1 - dot`, this form has a small error for a small angle.
-            Metric::Cosine => (a.square + b.square) / 2.0 - dot,
-            Metric::InnerProduct => 1.0 - dot,
+        self.parts().estimate(&other.parts(), metric)
+    }
+
+    /// Appends an estimate for each of `others`, or infinity for `None`. `wide` takes the place of
+    /// this code against wide codes. The next codes are loaded during each computation.
+    pub fn estimate_all<'a>(
+        &self,
+        wide: &Code,
+        others: impl Iterator<Item = Option<&'a Code>> + Clone,
+        metric: Metric,
+        distances: &mut Vec<f64>,
+    ) {
+        let (own, wide, mut ahead) = (self.parts(), wide.parts(), others.clone());
+        // The first access to a code also has to translate its address.
+        others.clone().flatten().for_each(|code| prefetch(code.0.as_ptr()));
+        ahead.by_ref().take(2).flatten().for_each(Code::prefetch);
+        for other in others {
+            if let Some(Some(next)) = ahead.next() {
+                next.prefetch();
+            }
+            distances.push(other.map_or(f64::INFINITY, |other| {
+                let other = other.parts();
+                if other.is_wide { &wide } else { &own }.estimate(&other, metric)
+            }));
         }
     }
 
-    /// [`Metric::distance`] of the two vectors is at least this. The bound follows from the
+    /// The exact distance of the two vectors is at least this. The bound follows from the
     /// triangle inequality, and for the inner product from that of Cauchy and Schwarz.
     pub fn lower_bound(&self, other: &Code, metric: Metric) -> f64 {
         let (a, b) = (self.parts(), other.parts());

@@ -20,16 +20,27 @@ pub enum Metric {
     Cosine,
 }
 
-impl Metric {
+/// A vector from which distances are computed with 64 bits.
+pub struct Exact {
+    numbers: Vec<f64>,
+    norm: f64,
+    metric: Metric,
+}
+
+impl Exact {
+    pub fn new(numbers: Vec<f64>, metric: Metric) -> Exact {
+        Exact { norm: sum(&numbers, &numbers, |x, _| x * x).sqrt(), numbers, metric }
+    }
+
     /// Never returns NaN. A vector with a NaN or an infinity is infinitely far from all vectors.
-    pub fn distance(self, a: &[f64], b: &[f64]) -> f64 {
-        let dot = |a: &[f64], b: &[f64]| sum(a, b, |x, y| x * y);
-        let distance = match self {
-            Metric::L2 => sum(a, b, |x, y| (x - y) * (x - y)),
-            Metric::InnerProduct => 1.0 - dot(a, b),
+    pub fn distance<T: Copy>(&self, other: &[T], decode: impl Fn(T) -> f64) -> f64 {
+        let dot = || sum(&self.numbers, other, |x, y| x * decode(y));
+        let distance = match self.metric {
+            Metric::L2 => sum(&self.numbers, other, |x, y| (x - decode(y)) * (x - decode(y))),
+            Metric::InnerProduct => 1.0 - dot(),
             Metric::Cosine => {
-                let norms = dot(a, a).sqrt() * dot(b, b).sqrt();
-                let distance = if norms == 0.0 { 1.0 } else { 1.0 - dot(a, b) / norms };
+                let norms = self.norm * sum(other, other, |y, _| decode(y) * decode(y)).sqrt();
+                let distance = if norms == 0.0 { 1.0 } else { 1.0 - dot() / norms };
                 if distance < COSINE_NOISE { 0.0 } else { distance.clamp(0.0, 2.0) }
             }
         };
@@ -149,14 +160,16 @@ mod tests {
 
     #[test]
     fn distances_follow_their_definitions() {
-        assert_eq!(Metric::L2.distance(&[1.0; 19], &[3.0; 19]), 76.0);
-        assert_eq!(Metric::InnerProduct.distance(&[1.0, 2.0], &[3.0, 4.0]), -10.0);
-        assert_eq!(Metric::Cosine.distance(&[0.1, 0.1, 0.5], &[0.3, 0.3, 1.5]), 0.0);
-        assert_eq!(Metric::Cosine.distance(&[3.0, 4.0], &[-3.0, -4.0]), 2.0);
-        assert_eq!(Metric::Cosine.distance(&[0.0], &[1.0]), 1.0);
+        let distance =
+            |metric, a: &[f64], b: &[f64]| Exact::new(a.to_vec(), metric).distance(b, |x| x);
+        assert_eq!(distance(Metric::L2, &[1.0; 19], &[3.0; 19]), 76.0);
+        assert_eq!(distance(Metric::InnerProduct, &[1.0, 2.0], &[3.0, 4.0]), -10.0);
+        assert_eq!(distance(Metric::Cosine, &[0.1, 0.1, 0.5], &[0.3, 0.3, 1.5]), 0.0);
+        assert_eq!(distance(Metric::Cosine, &[3.0, 4.0], &[-3.0, -4.0]), 2.0);
+        assert_eq!(distance(Metric::Cosine, &[0.0], &[1.0]), 1.0);
         for metric in [Metric::L2, Metric::InnerProduct, Metric::Cosine] {
-            assert_eq!(metric.distance(&[f64::NAN], &[0.0]), f64::INFINITY);
-            assert_eq!(metric.distance(&[f64::INFINITY], &[1.0]), f64::INFINITY);
+            assert_eq!(distance(metric, &[f64::NAN], &[0.0]), f64::INFINITY);
+            assert_eq!(distance(metric, &[f64::INFINITY], &[1.0]), f64::INFINITY);
         }
     }
 }

@@ -5,24 +5,20 @@
 
 use std::collections::BTreeSet;
 
-use super::search::{Near, Search, Target, descend};
+use super::search::{Near, Search, Target};
 use super::{LAYERS_MAX, Links, Node, Pages};
 
 /// So many nodes share a set of one-way links.
 const GROUP_NODES: u32 = 32;
 /// The average size of an entry in such a set.
 const ONE_WAY_BYTES: usize = 15;
-/// A node with fewer links to it is hard to find.
-const SOURCES_MIN: usize = 2;
-/// So many nodes are tried as the replacement of a lost link.
-const REPLACEMENTS_MAX: usize = 8;
 
 /// The vectors of the nodes.
 pub trait Space {
     /// Symmetric, and never NaN. It is infinite for a node without a vector.
     fn distance(&self, a: Node, b: Node) -> f64;
-    /// Announces calls of `distance`.
-    fn prefetch(&self, nodes: &[Node]);
+    /// Like [`Target::measure`], for the distances from the node `from`.
+    fn measure(&self, from: Node, nodes: &[Node], distances: &mut Vec<f64>);
 }
 
 /// The parameters of HNSW.
@@ -91,20 +87,21 @@ impl Graph {
         assert!(!self.links.contains(0, node));
         let (height, target) = (self.shape.height(random), Around { space, node });
         let ef = self.shape.ef_construction.max(self.shape.m);
-        let mut starts = Vec::from_iter(descend(&self.links, &target, height - 1));
+        let top = self.links.entry().map(|(top, _)| top);
+        let mut search = Search::above(&self.links, &target, height - 1, ef);
         for layer in (0..height).rev() {
-            self.links.set(layer, node, Some(&[]));
-            if !starts.first().is_some_and(|&start| self.links.contains(layer, start)) {
+            if top.is_none_or(|top| layer > top) {
+                self.links.set(layer, node, Some(&[]));
                 continue;
             }
-            let candidates = Search::run(&self.links, &target, layer, ef, &starts);
+            let candidates = search.run(&self.links, &target, layer, ef);
             let chosen = self.select(space, &candidates, self.shape.m);
             self.relink(layer, node, &chosen);
             for neighbour in chosen {
                 self.offer(space, layer, neighbour, node);
             }
-            starts = candidates.into_iter().map(Near::node).collect();
-            self.keep_reachable(space, layer, node, &starts);
+            let others = Vec::from_iter(candidates.into_iter().map(Near::node));
+            self.keep_reachable(space, layer, node, &others);
         }
     }
 
@@ -116,7 +113,7 @@ impl Graph {
             for source in Vec::from_iter(self.sources(layer, node)) {
                 let mut list = self.links.of(layer, source).to_vec();
                 list.retain(|&to| to != node);
-                self.mend(space, layer, source, &mut list, &neighbours);
+                list.extend(self.replacement(space, source, &list, &neighbours));
                 self.relink(layer, source, &list);
             }
             self.relink(layer, node, &[]);
@@ -161,32 +158,28 @@ impl Graph {
         }
     }
 
-    /// Adds some of `offered` to `list`, the links of `node`, which has lost one.
-    fn mend(
+    /// Chooses one of `offered` for `node`, which has lost a link and still has those of `list`.
+    fn replacement(
         &self,
         space: &impl Space,
-        layer: usize,
         node: Node,
-        list: &mut Vec<Node>,
+        list: &[Node],
         offered: &[Node],
-    ) {
+    ) -> Option<Node> {
         let mut offered = offered.to_vec();
         offered.retain(|to| *to != node && !list.contains(to));
-        let (candidates, len) = (ranked(space, node, &offered), list.len());
-        space.prefetch(list);
-        for &candidate in candidates.iter().take(REPLACEMENTS_MAX) {
-            if list.len() < self.shape.links_max(layer) && !is_covered(space, candidate, list) {
-                list.push(candidate.node());
-            }
-        }
-        if list.len() == len && len < self.shape.m {
-            list.extend(candidates.first().map(|near| near.node()));
-        }
+        let (candidates, kept) = (ranked(space, node, &offered), ranked(space, node, list));
+        let sorted = Vec::from_iter(kept.iter().map(|near| near.node()));
+        let replacement = candidates.iter().find(|&&candidate| {
+            !is_covered(space, candidate, &sorted[..kept.partition_point(|&link| link < candidate)])
+        });
+        let fallback = if list.len() < self.shape.m { candidates.first() } else { None };
+        Some(replacement.or(fallback)?.node())
     }
 
     /// If few links lead to `node`, adds one from the nearest of `others` that has room.
     fn keep_reachable(&mut self, space: &impl Space, layer: usize, node: Node, others: &[Node]) {
-        if self.sources(layer, node).nth(SOURCES_MIN - 1).is_some() {
+        if self.sources(layer, node).nth(self.shape.m / 4).is_some() {
             return;
         }
         let mut others = [others, self.links.of(layer, node)].concat();
@@ -238,8 +231,9 @@ fn is_covered(space: &impl Space, candidate: Near, links: &[Node]) -> bool {
 }
 
 fn ranked(space: &impl Space, from: Node, nodes: &[Node]) -> Vec<Near> {
-    space.prefetch(nodes);
-    let mut all = Vec::from_iter(nodes.iter().map(|&to| Near::new(space.distance(from, to), to)));
+    let mut distances = Vec::with_capacity(nodes.len());
+    space.measure(from, nodes, &mut distances);
+    let mut all = Vec::from_iter(nodes.iter().zip(distances).map(|(&to, it)| Near::new(it, to)));
     all.sort_unstable();
     all
 }
@@ -251,12 +245,8 @@ struct Around<'a, S> {
 }
 
 impl<S: Space> Target for Around<'_, S> {
-    fn distance(&self, node: Node) -> f64 {
-        self.space.distance(self.node, node)
-    }
-
-    fn prefetch(&self, nodes: &[Node]) {
-        self.space.prefetch(nodes);
+    fn measure(&self, nodes: &[Node], distances: &mut Vec<f64>) {
+        self.space.measure(self.node, nodes, distances);
     }
 
     fn accepts(&self, _: Node) -> bool {
@@ -319,7 +309,9 @@ mod tests {
             if a.min(b) < 4 { f64::INFINITY } else { f64::from((a ^ b).count_ones()) }
         }
 
-        fn prefetch(&self, _: &[Node]) {}
+        fn measure(&self, from: Node, nodes: &[Node], distances: &mut Vec<f64>) {
+            distances.extend(nodes.iter().map(|&to| self.distance(from, to)));
+        }
     }
 
     fn check(graph: &Graph, nodes: &BTreeSet<Node>) {

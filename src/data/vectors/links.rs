@@ -41,9 +41,19 @@ impl Links {
 
     /// The highest layer and its last node. Searches begin there.
     pub(super) fn entry(&self) -> Option<(usize, Node)> {
-        let blocks = self.layers.last()?;
-        let last = |number| Some(number * BLOCK_NODES + blocks.get(number)?[PRESENT].ilog2());
-        Some((self.layers.len() - 1, (0..blocks.end()).rev().find_map(last)?))
+        let top = self.layers.len().checked_sub(1)?;
+        Some((top, (0..self.layers[top].end()).rev().find_map(|block| self.last_in(top, block))?))
+    }
+
+    /// At most `count` nodes of an existing layer, with evenly spread numbers.
+    pub(super) fn sample(&self, layer: usize, count: u32) -> Vec<Node> {
+        let stride = self.layers[layer].end().div_ceil(count);
+        let parts = (0..count).map(|part| part * stride..part * stride + stride.min(64));
+        parts.filter_map(|mut part| part.find_map(|number| self.last_in(layer, number))).collect()
+    }
+
+    fn last_in(&self, layer: usize, block: u32) -> Option<Node> {
+        Some(block * BLOCK_NODES + self.layers[layer].get(block)?[PRESENT].ilog2())
     }
 
     #[inline]

@@ -1,17 +1,23 @@
-//! A best-first search in one layer of a graph. It borrows the links only during a step, and they
+//! A best-first search from the top layer down. It borrows the links only during a step, and they
 //! may change between steps.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::mem::take;
 
-use super::{Links, Node};
+use super::{LAYERS_MAX, Links, Node};
+
+/// Limits the time of the descent, which is a single step.
+const UPPER_EF_MAX: usize = 24;
+/// The highest layers may lack a large cluster, and few links lead into it. Some arbitrary nodes
+/// are further ways in.
+const EXTRA_STARTS: u32 = 8;
 
 /// What a search looks for.
 pub trait Target {
-    /// Never NaN. It is infinite for a node without a vector.
-    fn distance(&self, node: Node) -> f64;
-    /// Announces calls of `distance`.
-    fn prefetch(&self, nodes: &[Node]);
+    /// Appends the distance of each node to `distances`. It is never NaN, and infinite for a node
+    /// without a vector. A batch lets the memory accesses overlap.
+    fn measure(&self, nodes: &[Node], distances: &mut Vec<f64>);
     /// Whether `node` may be a result. The search passes through the other nodes.
     fn accepts(&self, node: Node) -> bool;
 }
@@ -48,6 +54,7 @@ pub struct Search {
     layer: usize,
     ef: usize,
     radius: f64,
+    /// The greatest distance in `best`, once it is full.
     horizon: f64,
     inside: Vec<Node>,
     best: BinaryHeap<Near>,
@@ -55,45 +62,71 @@ pub struct Search {
     frontier: BinaryHeap<Reverse<Near>>,
     /// A bit for each node. Nodes beyond its end are newer than the search, and are skipped.
     seen: Vec<u64>,
+    /// The nodes seen above layer 0. Each layer begins with all of them.
+    upper: Vec<Near>,
     batch: Vec<Node>,
+    distances: Vec<f64>,
 }
 
 impl Search {
     /// Descends to layer 0. `ef` is at least 1.
     pub fn new(links: &Links, target: &impl Target, ef: usize, radius: Option<f64>) -> Search {
-        let mut search = Search::in_layer(links, 0, ef);
+        let mut search = Search::above(links, target, 0, ef);
         search.radius = radius.unwrap_or(search.radius);
-        search.visit(links, target, descend(links, target, 0).as_slice());
+        search.enter(target, 0, ef);
         search
     }
 
-    /// The whole search in one layer. The nearest node comes first.
-    pub(super) fn run(
-        links: &Links,
-        target: &impl Target,
-        layer: usize,
-        ef: usize,
-        starts: &[Node],
-    ) -> Vec<Near> {
-        let mut search = Search::in_layer(links, layer, ef);
-        search.visit(links, target, starts);
-        while search.step(links, target).is_some() {}
-        let mut best = search.best.into_vec();
-        best.sort_unstable();
-        best
-    }
-
-    fn in_layer(links: &Links, layer: usize, ef: usize) -> Search {
-        Search {
-            layer,
-            ef,
+    /// Searches the layers above `lowest`. Unlike in the paper, a greater `ef` also widens this
+    /// part. Otherwise no `ef` would help a search that has entered the wrong cluster.
+    pub(super) fn above(links: &Links, target: &impl Target, lowest: usize, ef: usize) -> Search {
+        let mut search = Search {
+            layer: LAYERS_MAX,
+            ef: 1,
             radius: f64::NEG_INFINITY,
             horizon: f64::INFINITY,
             inside: Vec::new(),
             best: BinaryHeap::with_capacity(ef.min(256)),
             frontier: BinaryHeap::with_capacity(256),
             seen: vec![0; links.end().div_ceil(64) as usize],
+            upper: Vec::with_capacity(256),
             batch: Vec::new(),
+            distances: Vec::new(),
+        };
+        if let Some((top, entry)) = links.entry() {
+            search.visit(target, &[entry]);
+            for layer in (lowest + 1..=top).rev() {
+                if layer == 1 {
+                    search.visit(target, &links.sample(layer, EXTRA_STARTS));
+                }
+                search.run(links, target, layer, (ef / 8).clamp(2, UPPER_EF_MAX));
+            }
+        }
+        search
+    }
+
+    /// Searches the next lower layer to the end. The nearest node comes first.
+    pub(super) fn run(
+        &mut self,
+        links: &Links,
+        target: &impl Target,
+        layer: usize,
+        ef: usize,
+    ) -> Vec<Near> {
+        self.enter(target, layer, ef);
+        while self.step(links, target).is_some() {}
+        let mut best = Vec::from_iter(self.best.drain());
+        best.sort_unstable();
+        best
+    }
+
+    fn enter(&mut self, target: &impl Target, layer: usize, ef: usize) {
+        (self.layer, self.ef, self.horizon) = (layer, ef, f64::INFINITY);
+        self.best.clear();
+        self.frontier.clear();
+        // The last nodes tend to be the nearest, and then keep the others out of the heaps.
+        for at in (0..self.upper.len()).rev() {
+            self.consider(target, self.upper[at]);
         }
     }
 
@@ -105,12 +138,12 @@ impl Search {
             return None;
         }
         if let Some(Reverse(next)) = self.frontier.peek() {
-            links.prefetch_list(self.layer, next.node());
+            links.prefetch(self.layer, next.node());
         }
-        Some(self.visit(links, target, links.of(self.layer, nearest.node())))
+        Some(self.visit(target, links.of(self.layer, nearest.node())))
     }
 
-    fn visit(&mut self, links: &Links, target: &impl Target, nodes: &[Node]) -> usize {
+    fn visit(&mut self, target: &impl Target, nodes: &[Node]) -> usize {
         self.batch.resize(self.batch.len().max(nodes.len()), 0);
         let (batch, seen, mut count) = (&mut self.batch[..], &mut self.seen[..], 0);
         for &node in nodes {
@@ -121,19 +154,26 @@ impl Search {
                 *word |= 1 << (node % 64);
             }
         }
-        target.prefetch(&batch[..count]);
+        self.distances.clear();
+        target.measure(&batch[..count], &mut self.distances);
         for at in 0..count {
-            let node = self.batch[at];
-            let distance = target.distance(node);
-            if distance < self.horizon || self.best.len() < self.ef {
-                links.prefetch(self.layer, node);
-                self.frontier.push(Reverse(Near::new(distance, node)));
-                if target.accepts(node) {
-                    self.keep(Near::new(distance, node));
-                }
+            let near = Near::new(self.distances[at], self.batch[at]);
+            if self.layer > 0 {
+                self.upper.push(near);
             }
+            self.consider(target, near);
         }
         count
+    }
+
+    #[inline]
+    fn consider(&mut self, target: &impl Target, near: Near) {
+        if near.distance() < self.horizon || self.best.len() < self.ef {
+            self.frontier.push(Reverse(near));
+            if self.layer > 0 || target.accepts(near.node()) {
+                self.keep(near);
+            }
+        }
     }
 
     fn keep(&mut self, near: Near) {
@@ -149,31 +189,15 @@ impl Search {
         }
     }
 
-    /// The distance of the farthest result. It is infinite until there are `ef` results outside
-    /// the radius.
-    pub fn horizon(&self) -> f64 {
-        self.horizon
-    }
-
-    /// Takes the results, in no particular order.
-    pub fn take_nodes(&mut self) -> Vec<Node> {
-        self.inside.extend(self.best.drain().map(Near::node));
-        std::mem::take(&mut self.inside)
-    }
-}
-
-/// Walks greedily through all layers above `lowest`. Returns `None` for an empty graph.
-pub(super) fn descend(links: &Links, target: &impl Target, lowest: usize) -> Option<Node> {
-    let (mut layer, entry) = links.entry()?;
-    let measure = |&node: &Node| Near::new(target.distance(node), node);
-    let mut nearest = measure(&entry);
-    while layer > lowest {
-        let nodes = links.of(layer, nearest.node());
-        target.prefetch(nodes);
-        match nodes.iter().map(measure).min() {
-            Some(next) if next < nearest => nearest = next,
-            _ => layer -= 1,
+    /// Takes the nodes within the radius and the `count` nearest others, in no particular order.
+    /// Also returns the distance of the farthest one, which is infinite if there are fewer.
+    pub fn take_results(&mut self, count: usize) -> (Vec<Node>, f64) {
+        let (mut nodes, mut best) = (take(&mut self.inside), take(&mut self.best).into_vec());
+        let mut farthest = f64::INFINITY;
+        if (1..=best.len()).contains(&count) {
+            farthest = best.select_nth_unstable(count - 1).1.distance();
         }
+        nodes.extend(best.into_iter().take(count).map(Near::node));
+        (nodes, farthest)
     }
-    Some(nearest.node())
 }

@@ -16,7 +16,7 @@ use crate::search::{DocId, DocSet};
 /// on, and dropped below half of it.
 pub const GRAPH_NODES_MIN: u64 = 1024;
 /// An insertion takes about as long as so many removals.
-const REMOVALS_PER_INSERTION: u64 = 4;
+const REMOVALS_PER_INSERTION: u64 = 3;
 /// The work of the loop for one change of a node.
 pub const CHANGE_UNITS: usize = 100;
 

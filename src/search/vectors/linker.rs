@@ -268,8 +268,12 @@ impl Space for Codes {
         }
     }
 
-    fn prefetch(&self, nodes: &[Node]) {
+    fn measure(&self, from: Node, nodes: &[Node], distances: &mut Vec<f64>) {
         self.codes.prefetch(nodes);
-        nodes.iter().filter_map(|&node| self.codes.get(node)).for_each(Code::prefetch);
+        let others = nodes.iter().map(|&node| self.codes.get(node));
+        match self.codes.get(from) {
+            Some(code) => code.estimate_all(code, others, self.metric, distances),
+            None => distances.extend(others.map(|_| f64::INFINITY)),
+        }
     }
 }

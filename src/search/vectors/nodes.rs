@@ -11,6 +11,9 @@ use crate::data::vectors::{Code, Node, Pages, Source};
 /// The average sizes of an entry in `Nodes::numbers` and in `Nodes::samples`.
 const NUMBER_BYTES: usize = 36;
 const SAMPLE_BYTES: usize = 12;
+/// A sample can be from another cluster. So with this many bits in `Nodes::crowded`, all new codes
+/// are wide.
+const CROWDED_MIN: u32 = 12;
 
 /// The hash of a blob. Unlike `u128`, it needs no padding.
 pub type Fingerprint = [u64; 2];
@@ -54,6 +57,8 @@ pub struct Nodes {
     end: Node,
     /// The latest node for each [`Code::sketch`]. It may have been removed since.
     samples: BTreeMap<u16, Node>,
+    /// A bit for each of the latest vectors: whether it was too close to its sample.
+    crowded: u32,
     code_bytes: usize,
 }
 
@@ -120,7 +125,9 @@ impl Nodes {
             let others = self.samples.range(sketch..).chain(&self.samples);
             others.take(8).find_map(|(_, &other)| self.code(other))
         });
-        if sample.is_none_or(|sample| narrow.resolves(sample)) { narrow } else { source.wide() }
+        let is_crowded = sample.is_some_and(|sample| !narrow.resolves(sample));
+        self.crowded = self.crowded << 1 | u32::from(is_crowded);
+        if !is_crowded && self.crowded.count_ones() < CROWDED_MIN { narrow } else { source.wide() }
     }
 
     /// Hides the node from `find`.

@@ -2,14 +2,15 @@
 
 use super::VectorIndex;
 use super::nodes::Vector;
-use crate::data::vectors::{Code, Element, Metric, Node, Source};
+use crate::data::vectors::{Code, Element, Exact, Metric, Node, Source};
 use crate::resp::Error;
 use crate::search::DocId;
 
 pub struct Probe {
     element: Element,
     metric: Metric,
-    numbers: Vec<f64>,
+    exact: Exact,
+    units: usize,
     /// `None` for an irregular vector.
     wide: Option<Code>,
     narrow: Option<Code>,
@@ -31,7 +32,8 @@ impl Probe {
         Ok(Probe {
             element,
             metric,
-            numbers: element.doubles(blob),
+            exact: Exact::new(element.doubles(blob), metric),
+            units: 6 + index.spec.dimensions / 32,
             wide: source.as_ref().map(Source::wide),
             narrow: source.as_ref().and_then(Source::narrow),
         })
@@ -39,7 +41,13 @@ impl Probe {
 
     /// The true distance from a vector of the index. It may be infinite, but is never NaN.
     pub fn distance(&self, blob: &[u8]) -> f64 {
-        self.rounded(self.metric.distance(&self.numbers, &self.element.doubles(blob)))
+        self.rounded(match self.element {
+            // The usual type needs no copy.
+            Element::F32 => {
+                self.exact.distance(blob.as_chunks().0, |x| f32::from_le_bytes(x).into())
+            }
+            element => self.exact.distance(&element.doubles(blob), |x| x),
+        })
     }
 
     /// No vector of the document has a smaller `distance`. Returns `None` if it has no vector.
@@ -53,7 +61,7 @@ impl Probe {
 
     /// The work of one `lower_bound`, in the units of an allowance.
     pub fn units(&self) -> usize {
-        5 + self.numbers.len() / 32
+        self.units
     }
 
     pub(super) fn is_regular(&self) -> bool {
@@ -71,9 +79,12 @@ impl Probe {
         }
     }
 
-    #[inline]
-    pub(super) fn estimate(&self, code: &Code) -> f64 {
-        self.code_for(code).map_or(f64::INFINITY, |own| own.estimate(code, self.metric))
+    /// Appends the approximate distance of each node.
+    pub(super) fn estimate(&self, index: &VectorIndex, nodes: &[Node], distances: &mut Vec<f64>) {
+        let wide = self.wide.as_ref().expect("only a regular probe walks");
+        index.nodes.records().prefetch(nodes);
+        let codes = nodes.iter().map(|&node| index.nodes.code(node));
+        self.narrow.as_ref().unwrap_or(wide).estimate_all(wide, codes, self.metric, distances);
     }
 
     #[inline]

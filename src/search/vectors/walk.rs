@@ -5,12 +5,12 @@ use std::mem::take;
 
 use super::index::GRAPH_NODES_MIN;
 use super::{NodeSet, Probe, VectorIndex};
-use crate::data::vectors::{Code, Node, Search, Target};
+use crate::data::vectors::{Node, Search, Target};
 use crate::search::DocSet;
 use crate::search::work::Allowance;
 
 /// Codes may swap nodes with similar distances, so a walk finds some more than it needs.
-const SPARE_NODES: usize = 6;
+const SPARE_NODES: usize = 3;
 /// A walk within a radius also follows at least so many nodes outside of it.
 const RANGE_EF_MIN: usize = 48;
 /// A node in a walk costs about as much as so many in a scan.
@@ -19,6 +19,8 @@ const SCANS_PER_VISIT: u64 = 2;
 /// The index may change between the calls. Documents that have changed may be missed.
 pub struct Walk {
     k: usize,
+    /// So many of the `ef` nearest nodes become candidates.
+    wanted: usize,
     ef: usize,
     radius: Option<f64>,
     phase: Phase,
@@ -48,21 +50,22 @@ impl Walk {
     pub fn nearest(index: &VectorIndex, k: usize, ef: Option<usize>) -> Walk {
         // The nearest vectors often belong to the same documents.
         let per_doc = index.regular.len().div_ceil(index.docs().len().max(1)) as usize;
-        let needed = k.saturating_mul(per_doc).saturating_add(SPARE_NODES);
-        Walk::new(k, ef.unwrap_or(index.spec.ef_runtime).max(needed), None)
+        Walk::new(k, k.saturating_mul(per_doc), ef.unwrap_or(index.spec.ef_runtime), None)
     }
 
     /// For VECTOR_RANGE. `epsilon` replaces the EPSILON of the field: the share by which the walk
     /// widens the radius.
     pub fn within(index: &VectorIndex, radius: f64, epsilon: Option<f64>) -> Walk {
         let margin = (radius.abs() * epsilon.unwrap_or(index.spec.epsilon)).max(0.0);
-        Walk::new(0, index.spec.ef_runtime.max(RANGE_EF_MIN), Some(radius + margin))
+        Walk::new(0, RANGE_EF_MIN, index.spec.ef_runtime, Some(radius + margin))
     }
 
-    fn new(k: usize, ef: usize, radius: Option<f64>) -> Walk {
+    fn new(k: usize, needed: usize, ef: usize, radius: Option<f64>) -> Walk {
+        let wanted = needed.saturating_add(SPARE_NODES + ef.max(needed) / 16);
         Walk {
             k,
-            ef,
+            wanted,
+            ef: ef.max(wanted),
             radius,
             phase: Phase::New,
             unlinked: NodeSet::new().into_iter(),
@@ -103,12 +106,12 @@ impl Walk {
                     *visits_left = visits_left.checked_sub(visits as u64)?;
                     return Some(visits);
                 }
-                // Rounding can make the estimate for a very near node negative.
-                let horizon = search.horizon().max(0.0);
-                if horizon.is_infinite() {
+                let (nodes, farthest) = search.take_results(self.wanted);
+                if farthest.is_infinite() {
                     return None;
                 }
-                self.phase = Phase::Collecting { nodes: search.take_nodes(), horizon };
+                // Rounding can make the estimate for a very near node negative.
+                self.phase = Phase::Collecting { nodes, horizon: farthest.max(0.0) };
             }
             Phase::Collecting { nodes, horizon } => {
                 if let Some(node) = nodes.pop() {
@@ -156,14 +159,8 @@ impl Query<'_> {
 }
 
 impl Target for Query<'_> {
-    #[inline]
-    fn distance(&self, node: Node) -> f64 {
-        self.index.nodes.code(node).map_or(f64::INFINITY, |code| self.probe.estimate(code))
-    }
-
-    fn prefetch(&self, nodes: &[Node]) {
-        self.index.nodes.records().prefetch(nodes);
-        nodes.iter().filter_map(|&node| self.index.nodes.code(node)).for_each(Code::prefetch);
+    fn measure(&self, nodes: &[Node], distances: &mut Vec<f64>) {
+        self.probe.estimate(self.index, nodes, distances);
     }
 
     fn accepts(&self, node: Node) -> bool {
