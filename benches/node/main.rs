@@ -12,6 +12,7 @@ mod overview;
 mod rdb;
 mod replication;
 mod snapshot;
+mod vectors;
 
 fn main() -> std::process::ExitCode {
     if floor::is_wanted() {
@@ -29,6 +30,7 @@ fn main() -> std::process::ExitCode {
         snapshot::SUBCOMMAND,
         aof::SUBCOMMAND,
         replication::SUBCOMMAND,
+        vectors::SUBCOMMAND,
     ];
     bench::main("node", Some(env!("CARGO_BIN_EXE_redis-rust")), &subcommands)
 }
