@@ -116,7 +116,8 @@ impl Nodes {
     }
 
     /// Narrow codes cannot tell vectors apart that have a large common offset, or lie in tight
-    /// clusters. A comparison with one similar vector reveals such data.
+    /// clusters. A comparison with one similar vector reveals such data. The first vector has
+    /// nothing to compare with, so its code is wide.
     fn choose_code(&mut self, node: Node, source: &Source) -> Code {
         let Some(narrow) = source.narrow() else { return source.wide() };
         let sketch = narrow.sketch();
@@ -125,7 +126,7 @@ impl Nodes {
             let others = self.samples.range(sketch..).chain(&self.samples);
             others.take(8).find_map(|(_, &other)| self.code(other))
         });
-        let is_crowded = sample.is_some_and(|sample| !narrow.resolves(sample));
+        let is_crowded = sample.is_none_or(|sample| !narrow.resolves(sample));
         self.crowded = self.crowded << 1 | u32::from(is_crowded);
         if !is_crowded && self.crowded.count_ones() < CROWDED_MIN { narrow } else { source.wide() }
     }
