@@ -80,6 +80,7 @@ mod slot_map;
 mod snapshot;
 #[doc(hidden)]
 pub mod testing;
+mod types;
 mod value;
 
 pub use config::{Config, SetError};

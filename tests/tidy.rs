@@ -69,6 +69,9 @@ const FOLDERS: &[&str] = &[
     "main",
 ];
 
+/// The one import that points upwards. Through it, the lower folders get the list of further types.
+const UPWARD_IMPORT: (&str, &str) = ("src/value/extension.rs", "types");
+
 /// Words, and the only files and folders of `src` that may contain them outside of tests.
 const CONFINED: &[(&str, &[&str])] = &[
     // The simulator replaces sockets and files, so a node must reach them through `io`.
@@ -358,7 +361,7 @@ fn check_imports(source: &Source, findings: &mut Findings) {
         findings.insert(("super leaves the folder", source.path.clone()), escapes(source));
     }
     for imported in imported_folders(&source.code) {
-        if rank(imported) > Some(own) {
+        if rank(imported) > Some(own) && (source.path.as_str(), imported) != UPWARD_IMPORT {
             let place = format!("{} {imported}", source.path);
             *findings.entry(("import points upwards", place)).or_default() += 1;
         }

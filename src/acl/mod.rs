@@ -33,7 +33,7 @@ use user::Hash;
 pub const DEFAULT_USER: &[u8] = b"default";
 
 /// All command numbers are below this limit.
-pub const COMMANDS_MAX: usize = 512;
+pub const COMMANDS_MAX: usize = 640;
 
 /// The command table. Rules use the declared names, which `rename-command` does not change.
 pub trait Commands {

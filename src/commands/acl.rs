@@ -7,7 +7,7 @@ use crate::base::rng;
 use crate::cluster::shared::Kind;
 use crate::config::OPEN_BUS;
 use crate::core::Core;
-use crate::dispatch::command::{CATEGORIES, Categories};
+use crate::dispatch::command::Categories;
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, rights, sharing};
 use crate::resp::cursor::parse_i64;
@@ -144,7 +144,7 @@ pub fn acl_whoami(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// ACL CAT [category]
 pub fn acl_cat(ctx: &mut Context<'_>) -> Result<(), Error> {
     let names: Vec<&str> = match ctx.args.get(2) {
-        None => CATEGORIES.iter().map(|(_, name)| *name).collect(),
+        None => Categories::named().map(|(_, name)| name).collect(),
         Some(_) if ctx.args.len() > 3 => return Err(bad_form(ctx)),
         Some(name) => {
             let category = Categories::by_name(name).ok_or_else(|| {

@@ -7,6 +7,7 @@ use crate::dispatch::keyspec::{self, Begin, Find, KeyFlags, Search};
 use crate::dispatch::syntax::{self, Argument, ArgumentType};
 use crate::dispatch::{Context, Registered, Table};
 use crate::resp::{Error, Reply};
+use crate::value::extension::modules;
 
 const COMMAND_SUBCOMMANDS: &[Command] = &[
     Command::new("command|count", 2, command_count)
@@ -123,8 +124,7 @@ fn command_docs(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 enum Filter<'a> {
     All,
-    /// MODULE: no command matches, because no command belongs to a module.
-    Module,
+    Module(&'a [u8]),
     /// ACLCAT. `None` stands for an unknown category: no command matches.
     Category(Option<Categories>),
     Pattern(&'a [u8]),
@@ -134,7 +134,9 @@ impl Filter<'_> {
     fn admits(&self, registered: &Registered) -> bool {
         match *self {
             Filter::All => true,
-            Filter::Module => false,
+            Filter::Module(name) => modules().any(|it| {
+                it.name.as_bytes() == name && it.group == registered.command.group.name()
+            }),
             Filter::Category(category) => category
                 .is_some_and(|category| registered.command.acl_categories().contains(category)),
             Filter::Pattern(pattern) => {
@@ -171,7 +173,7 @@ fn parse_filter<'a>(ctx: &Context<'a>) -> Result<Filter<'a>, Error> {
     }
     let by = ctx.args.at(4);
     match ctx.args.at(3).to_ascii_lowercase().as_slice() {
-        b"module" => Ok(Filter::Module),
+        b"module" => Ok(Filter::Module(by)),
         b"aclcat" => Ok(Filter::Category(Categories::by_name(by))),
         b"pattern" => Ok(Filter::Pattern(by)),
         _ => Err(Error::Syntax),

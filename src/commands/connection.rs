@@ -124,7 +124,7 @@ fn reply_hello(ctx: &mut Context<'_>) {
         reply.bulk(role);
     }
     reply.bulk(b"modules");
-    reply.array(0);
+    super::modules::write_list(reply);
     if let Some(zone) = zone {
         reply.bulk(b"availability_zone");
         reply.bulk(zone);

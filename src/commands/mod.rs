@@ -65,9 +65,21 @@ use std::sync::LazyLock;
 use crate::config::{Config, LoadError};
 use crate::dispatch::command::Group;
 use crate::dispatch::{Command, Table};
+use crate::types;
 
 /// The tables of all families. A node builds its command table from them.
-pub const FAMILIES: &[&[Command]] = &[
+pub const FAMILIES: &[&[Command]] = &{
+    let mut all = [BUILT_IN[0]; BUILT_IN.len() + types::ALL.len()];
+    let mut at = 0;
+    while at < all.len() {
+        all[at] =
+            if at < BUILT_IN.len() { BUILT_IN[at] } else { types::ALL[at - BUILT_IN.len()].1 };
+        at += 1;
+    }
+    all
+};
+
+const BUILT_IN: &[&[Command]] = &[
     acl::COMMANDS,
     blocking_lists::COMMANDS,
     bits::COMMANDS,

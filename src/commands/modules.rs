@@ -1,9 +1,10 @@
-//! MODULE. Modules are not supported. The list of modules is always empty, and MODULE LOAD returns
-//! an error.
+//! MODULE. The list names the modules of Redis whose commands are built in. MODULE LOAD returns an
+//! error.
 
 use crate::dispatch::Context;
 use crate::dispatch::declare::*;
-use crate::resp::Error;
+use crate::resp::{Error, Reply};
+use crate::value::extension::modules;
 
 pub fn module_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
@@ -24,8 +25,19 @@ pub fn module_help(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub fn module_list(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.client.reply.array(0);
+    write_list(&mut ctx.client.reply);
     Ok(())
+}
+
+pub(super) fn write_list(reply: &mut Reply) {
+    reply.array(modules().count());
+    for module in modules() {
+        reply.map(4);
+        ["name", module.name, "ver"].iter().for_each(|word| reply.bulk(word.as_bytes()));
+        reply.int(module.version.into());
+        ["path", "", "args"].iter().for_each(|word| reply.bulk(word.as_bytes()));
+        reply.array(0);
+    }
 }
 
 /// MODULE LOAD path [arg ...], MODULE LOADEX path [CONFIG name value ...] [ARGS args ...]

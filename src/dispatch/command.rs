@@ -8,6 +8,7 @@ use super::context::Context;
 use super::keyspec::{self, KeyRange, KeyRef, KeySpec};
 use super::one_server::Policy;
 use crate::resp::{Args, Error};
+use crate::value::extension::kinds;
 
 /// Runs a command. A handler parses all arguments before it changes data or replies. So if it
 /// returns an error, this error is the whole reply.
@@ -153,6 +154,8 @@ bitflags! {
         const CONNECTION = 1 << 18;
         const TRANSACTION = 1 << 19;
         const SCRIPTING = 1 << 20;
+        /// Implied by the group. The higher bits belong to the groups of the further types.
+        const SEARCH = 1 << 21;
     }
 }
 
@@ -186,8 +189,8 @@ impl Flags {
     }
 }
 
-/// Every category with its name, in the order of ACL CAT.
-pub const CATEGORIES: &[(Categories, &str)] = &[
+/// The categories that do not depend on the list of further types.
+const CATEGORIES: &[(Categories, &str)] = &[
     (Categories::KEYSPACE, "keyspace"),
     (Categories::READ, "read"),
     (Categories::WRITE, "write"),
@@ -209,19 +212,30 @@ pub const CATEGORIES: &[(Categories, &str)] = &[
     (Categories::CONNECTION, "connection"),
     (Categories::TRANSACTION, "transaction"),
     (Categories::SCRIPTING, "scripting"),
+    (Categories::SEARCH, "search"),
 ];
 
 impl Categories {
+    /// Every category with its name, in the order of ACL CAT.
+    pub fn named() -> impl Iterator<Item = (Categories, &'static str)> + Clone {
+        CATEGORIES.iter().copied().chain(Categories::of_types())
+    }
+
+    fn of_types() -> impl Iterator<Item = (Categories, &'static str)> + Clone {
+        let bits = (CATEGORIES.len()..).map(|bit| Categories::from_bits_retain(1 << bit));
+        bits.zip(kinds().map(|kind| kind.module.group))
+    }
+
     /// Returns the names of the categories, without the `@`.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
-        CATEGORIES.iter().filter(move |(bit, _)| self.contains(*bit)).map(|&(_, name)| name)
+        Categories::named().filter(move |(bit, _)| self.contains(*bit)).map(|(_, name)| name)
     }
 
     /// Returns the category with this name. The name has no `@` and may be in any case.
     pub fn by_name(name: &[u8]) -> Option<Categories> {
         let found =
-            CATEGORIES.iter().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes()));
-        found.map(|&(category, _)| category)
+            Categories::named().find(|(_, known)| name.eq_ignore_ascii_case(known.as_bytes()));
+        found.map(|(category, _)| category)
     }
 }
 
@@ -246,6 +260,9 @@ pub enum Group {
     Stream,
     Bitmap,
     Sentinel,
+    Search,
+    /// The commands of a further type, with the `group` of its module.
+    Extension(&'static str),
 }
 
 impl Group {
@@ -268,6 +285,8 @@ impl Group {
             Group::Stream => "stream",
             Group::Bitmap => "bitmap",
             Group::Sentinel => "sentinel",
+            Group::Search => "search",
+            Group::Extension(name) => name,
         }
     }
 }
@@ -511,6 +530,13 @@ impl Command {
     /// `setImplicitACLCategories`).
     pub fn acl_categories(&self) -> Categories {
         let mut all = self.declared_categories;
+        match self.group {
+            Group::Search => all |= Categories::SEARCH,
+            Group::Extension(name) => {
+                all.extend(Categories::of_types().find(|it| it.1 == name).map(|it| it.0))
+            }
+            _ => {}
+        }
         if self.flags.contains(Flags::READONLY) && !all.contains(Categories::SCRIPTING) {
             all |= Categories::READ;
         }

@@ -77,9 +77,10 @@ pub struct Description {
 
 /// A power of two, and at least twice the number of commands and subcommands. Because it is a
 /// constant, the compiler can omit bounds checks.
-const SLOTS: usize = 1024;
+const SLOTS: usize = 2048;
 
-pub const COMMANDS_MAX: usize = SLOTS / 2;
+pub const COMMANDS_MAX: usize = 640;
+const _: () = assert!(2 * COMMANDS_MAX <= SLOTS);
 
 /// A name in a form that can be compared with a few instructions. It contains all bytes of a short
 /// name, but only the first eight and the last eight bytes of a name with more than 16 bytes.

@@ -51,7 +51,7 @@ impl Kind {
             Type::List => Some(Kind(0)),
             Type::Zset => Some(Kind(1)),
             Type::Stream => Some(STREAM),
-            Type::String | Type::Set | Type::Hash => None,
+            Type::String | Type::Set | Type::Hash | Type::Extension(_) => None,
         }
     }
 }

@@ -250,6 +250,10 @@ impl Noted {
                 *db = number;
                 Noted::Line(format!("Selecting DB ID {number}"))
             }
+            Item::ForeignIndexes(names) if names.is_empty() => Noted::Nothing,
+            Item::ForeignIndexes(names) => {
+                Noted::Line(format!("Indexes that need a new FT.CREATE: {}", names.join(", ")))
+            }
             Item::Key(entry) => Noted::Key(entry.expire_at),
             Item::EmptyKey(_) => Noted::EmptyKey,
             Item::ModuleAux { id, offset } => Noted::ModuleAux { id, offset },

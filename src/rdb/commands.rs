@@ -82,6 +82,9 @@ impl<O: Output> Base<'_, O> {
             ValueRef::Zset(zset) => self.zset(key, zset.iter()),
             ValueRef::Hash(hash) => self.hash(key, || hash.entries()),
             ValueRef::Stream(stream) => self.stream(key, stream),
+            ValueRef::Extension(value) => {
+                value.rewrite(key, BYTES_PER_COMMAND, &mut |args| self.command(args));
+            }
         }
         self.expiry(key, record.expire_at);
     }

@@ -205,8 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn types_of_modules_are_refused() {
-        for byte in [6, 7, 100] {
+    fn unknown_types_are_refused() {
+        for byte in [6, 100] {
             let mut changed = payload(b"value", true);
             changed[0] = byte;
             let refused = restored(&signed(changed), Checksum::Verified);

@@ -6,6 +6,7 @@
 pub mod check;
 pub mod commands;
 pub mod dump;
+mod foreign_indexes;
 mod hash;
 mod length;
 pub mod library;
@@ -66,6 +67,8 @@ pub enum Corrupt {
     Repeated,
     /// A consumer group of a stream contains a consumer twice.
     Consumers,
+    /// A value of an unknown module, or in a newer format. Only this ID of the value was read.
+    Module(u64),
 }
 
 impl fmt::Display for Corrupt {
@@ -81,6 +84,7 @@ impl fmt::Display for Corrupt {
             Corrupt::Elements => f.write_str("the elements of a value are damaged"),
             Corrupt::Repeated => f.write_str("an element is duplicated"),
             Corrupt::Consumers => f.write_str("a consumer is duplicated"),
+            Corrupt::Module(id) => write!(f, "unknown module type {}", module_name(*id)),
         }
     }
 }

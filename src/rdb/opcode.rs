@@ -29,10 +29,20 @@ pub(super) const EXPIRE_S: u8 = 253;
 pub(super) const SELECT_DB: u8 = 254;
 pub(super) const EOF: u8 = 255;
 
+const CHARACTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+pub(super) const MODULE_VERSION_BITS: u32 = 10;
+
 /// The name of a module from its ID. The ID contains nine characters of six bits each, then a
 /// version.
 pub fn module_name(id: u64) -> String {
-    const CHARACTERS: &[u8; 64] =
-        b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
-    (0..9).rev().map(|place| CHARACTERS[(id >> (10 + 6 * place)) as usize % 64] as char).collect()
+    (0..9)
+        .rev()
+        .map(|place| CHARACTERS[(id >> (MODULE_VERSION_BITS + 6 * place)) as usize % 64] as char)
+        .collect()
+}
+
+pub(super) fn module_id(name: &str, version: u16) -> u64 {
+    let code = |byte| memchr::memchr(byte, CHARACTERS).expect("a valid name of a type") as u64;
+    name.bytes().fold(0, |id, byte| id << 6 | code(byte)) << MODULE_VERSION_BITS
+        | u64::from(version)
 }

@@ -11,6 +11,14 @@ pub trait Output {
     /// Appends the length of a string and the string itself. It may be compressed.
     fn text(&mut self, text: &[u8]);
 
+    /// Appends a string in pieces, of which all but the last have the same length.
+    fn pages(&mut self, pages: &[&[u8]])
+    where
+        Self: Sized,
+    {
+        string::write(self, &pages.concat());
+    }
+
     /// Notes that an element of a value is complete. The output may now write the bytes so far to
     /// the file.
     fn end_element(&mut self) {}

@@ -7,8 +7,8 @@ use std::io::{self, Read};
 use super::stream::Stream;
 pub use super::version::HEADER_BYTES;
 use super::{
-    Corrupt, Family, ReadLimits, Source, length, module, opcode, string, unsupported, value,
-    version,
+    Corrupt, Family, ReadLimits, Source, foreign_indexes, length, module, opcode, string,
+    unsupported, value, version,
 };
 use crate::value::NewValue;
 
@@ -48,6 +48,8 @@ pub enum Item<'a> {
         /// The position of the data in the file.
         offset: u64,
     },
+    /// The same for a module for JSON or search, with the names of the skipped indexes.
+    ForeignIndexes(Vec<String>),
     /// A key of a type that this server does not have. The value was skipped.
     UnsupportedKey {
         key: &'a [u8],
@@ -338,6 +340,13 @@ impl<R: Read> Reader<R> {
         if time_kind != module::UNSIGNED {
             return Err(Damage::ModuleTime);
         }
+        if let Some(read) = foreign_indexes::reader(&opcode::module_name(id)) {
+            return Ok(Item::ForeignIndexes(module::with_fields(
+                &mut self.stream,
+                self.limits,
+                read,
+            )?));
+        }
         let offset = self.stream.taken();
         module::skip(&mut self.stream, self.limits)?;
         Ok(Item::ModuleAux { id, offset })
@@ -352,7 +361,7 @@ impl<R: Read> Reader<R> {
 
     fn entry(&mut self, type_byte: u8) -> Result<Item<'_>, Damage> {
         let family = self.limits.family;
-        let is_unsupported = unsupported::is_type(type_byte, family);
+        let is_unsupported = type_byte != module::VALUE && unsupported::is_type(type_byte, family);
         let is_pre_release = type_byte == module::VALUE_PRE_RELEASE;
         if !(value::is_type(type_byte, family) || is_unsupported || is_pre_release) {
             return Err(Damage::Corrupt(Corrupt::Type(type_byte)));
@@ -369,7 +378,18 @@ impl<R: Read> Reader<R> {
             let type_name = unsupported::skip(type_byte, stream, *limits)?;
             return Ok(Item::UnsupportedKey { key, type_name, expire_at });
         }
-        match value::read_body(type_byte, stream, scratch, *limits) {
+        let value = match type_byte {
+            module::VALUE => match module::read(stream, *limits) {
+                Err(Corrupt::Module(id)) => {
+                    module::skip(stream, *limits)?;
+                    let type_name = opcode::module_name(id);
+                    return Ok(Item::UnsupportedKey { key, type_name, expire_at });
+                }
+                read => read.map(NewValue::Owned),
+            },
+            _ => value::read_body(type_byte, stream, scratch, *limits),
+        };
+        match value {
             Ok(value) => {
                 Ok(Item::Key(Entry { key, value, type_byte, expire_at, idle_seconds, frequency }))
             }

@@ -53,6 +53,24 @@ impl Long for [u8] {
     }
 }
 
+/// Pieces of a string. All but the last have the same length.
+impl Long for [&[u8]] {
+    fn size(&self) -> usize {
+        self.last().map_or(0, |last| (self.len() - 1) * self[0].len() + last.len())
+    }
+
+    fn part<'a>(&'a self, mut range: Range<usize>, buffer: &'a mut Vec<u8>) -> &'a [u8] {
+        buffer.clear();
+        buffer.reserve(range.len());
+        while !range.is_empty() {
+            let rest = &self[range.start / self[0].len()][range.start % self[0].len()..];
+            buffer.extend_from_slice(&rest[..rest.len().min(range.len())]);
+            range.start += rest.len();
+        }
+        buffer
+    }
+}
+
 impl Long for Borrower {
     fn size(&self) -> usize {
         Borrower::size(self)
@@ -286,7 +304,7 @@ pub(super) fn read_value<'a>(
     }
 }
 
-fn read_content<'a>(
+pub(super) fn read_content<'a>(
     length: Length,
     source: &'a mut impl Source,
     limits: ReadLimits,
@@ -322,7 +340,9 @@ pub(super) fn read_listpack(
     listpack.map_err(|_| Corrupt::Elements)
 }
 
-fn take_array<const BYTES: usize>(source: &mut impl Source) -> Result<[u8; BYTES], Corrupt> {
+pub(super) fn take_array<const BYTES: usize>(
+    source: &mut impl Source,
+) -> Result<[u8; BYTES], Corrupt> {
     let bytes = source.take(BYTES as u64)?;
     bytes.first_chunk().copied().ok_or(Corrupt::Truncated)
 }

@@ -71,7 +71,7 @@ fn read(file: impl Read, checks: bool) -> Result<Contents, Damage> {
             Item::Database(number) => db = number,
             Item::Hint { keys, .. } => contents.hinted.push(keys),
             Item::EmptyKey(key) => contents.empty.push(key.to_vec()),
-            Item::ModuleAux { .. } | Item::UnsupportedKey { .. } => {}
+            Item::ForeignIndexes(_) | Item::ModuleAux { .. } | Item::UnsupportedKey { .. } => {}
             Item::Key(entry) => {
                 contents.idle += usize::from(entry.idle_seconds.is_some());
                 contents.frequencies.extend(entry.frequency);

@@ -1,5 +1,5 @@
-//! Data of types that this server does not have: the arrays of Redis 8.8, and the types of modules,
-//! such as vector sets and JSON. Such data can be named and skipped, but not loaded.
+//! Data of types that this server does not have: the arrays of Redis 8.8, and the types of most
+//! modules. Such data can be named and skipped, but not loaded.
 
 use std::fmt;
 
@@ -88,6 +88,12 @@ pub(super) fn skip(
 /// The name of the type of an encoded value, if the value is complete and its type is unsupported.
 pub fn type_of(mut value: &[u8], limits: ReadLimits) -> Option<String> {
     let byte = value.take_byte().ok().filter(|&byte| is_type(byte, limits.family))?;
+    // A value of a known module is damaged, and must not be skipped.
+    if byte == module::VALUE
+        && !matches!(module::read(&mut &*value, limits), Err(Corrupt::Module(_)))
+    {
+        return None;
+    }
     skip(byte, &mut value, limits).ok()
 }
 

@@ -1,5 +1,5 @@
-//! The encoding of values with their type byte. Only this file lists the types. A new type needs an
-//! arm in each `match` here.
+//! The encoding of values with their type byte. Only this file lists the built-in types. All
+//! further types are values of modules.
 
 use super::hash::Expiries;
 use super::output::{Memory, Output};
@@ -8,7 +8,7 @@ use super::string::{self, Text};
 use super::version::{VERSION_IDEMPOTENCY, VERSION_RELEASED};
 use super::{
     Corrupt, Dialect, Family, ReadLimits, Source, VERSION, VERSION_FIELD_EXPIRY, VERSION_VALKEY,
-    WriteOptions, hash, length, list, set, zset,
+    WriteOptions, hash, length, list, module, set, zset,
 };
 use crate::base::limits::RECORD_INLINE_BYTES_MAX;
 use crate::data::listpack::Element;
@@ -54,6 +54,7 @@ enum Encoding {
     HashListpackEx = 25,
     /// A hash with fields that expire, in Valkey's files.
     HashValkey = 22,
+    Module = 7,
 }
 
 impl Encoding {
@@ -96,6 +97,7 @@ impl Encoding {
             },
             ValueRef::Zset(zset) if zset.listpack().is_some() => Encoding::ZsetListpack,
             ValueRef::Zset(_) => Encoding::Zset2,
+            ValueRef::Extension(_) => Encoding::Module,
         }
     }
 
@@ -126,6 +128,7 @@ impl Encoding {
             17 => Some(Encoding::ZsetListpack),
             24 => Some(Encoding::HashMetadata),
             25 => Some(Encoding::HashListpackEx),
+            module::VALUE => Some(Encoding::Module),
             _ => None,
         }
     }
@@ -144,7 +147,7 @@ impl Encoding {
             | Encoding::Zset
             | Encoding::ZsetZiplist => 6,
             Encoding::ListQuicklist => 7,
-            Encoding::Zset2 => 8,
+            Encoding::Zset2 | Encoding::Module => 8,
             Encoding::Stream => 9,
             Encoding::ListQuicklist2
             | Encoding::HashListpack
@@ -222,6 +225,7 @@ pub(super) fn write_body(out: &mut impl Output, value: ValueRef<'_>, dialect: Di
         }
         (ValueRef::Stream(stream), _) => stream_value::write(out, stream, Form::of(stream)),
         (ValueRef::Zset(members), _) => zset::write(out, members),
+        (ValueRef::Extension(value), _) => module::write(out, value),
     }
 }
 
@@ -233,7 +237,9 @@ fn of_table(outline: &Outline, dialect: Dialect) -> (Encoding, Expiries) {
         (Type::Hash, None) => (Encoding::Hash, Expiries::None),
         (Type::Hash, _) if dialect == Dialect::Valkey => (Encoding::HashValkey, Expiries::OfValkey),
         (Type::Hash, Some(first)) => (Encoding::HashMetadata, Expiries::From(first)),
-        (Type::String | Type::List | Type::Stream, _) => unreachable!("it is no table"),
+        (Type::String | Type::List | Type::Stream | Type::Extension(_), _) => {
+            unreachable!("it is no table")
+        }
     }
 }
 
@@ -245,7 +251,9 @@ pub(super) fn begin_table(out: &mut impl Output, key: &[u8], outline: &Outline, 
     match outline.kind {
         Type::Hash => hash::begin_fields(out, outline.len, expiries),
         Type::Set | Type::Zset => length::write(out.bytes(), outline.len as u64),
-        Type::String | Type::List | Type::Stream => unreachable!("it is no table"),
+        Type::String | Type::List | Type::Stream | Type::Extension(_) => {
+            unreachable!("it is no table")
+        }
     }
 }
 
@@ -327,6 +335,7 @@ pub(super) fn read_body<'a>(
         Encoding::HashMetadata => hash::read_expiring(source, limits).map(owned_hash),
         Encoding::HashListpackEx => hash::read_triplets(source, limits).map(owned_hash),
         Encoding::HashValkey => hash::read_of_valkey(source, limits).map(owned_hash),
+        Encoding::Module => module::read(source, limits).map(NewValue::Owned),
     }
 }
 

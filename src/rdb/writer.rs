@@ -652,6 +652,13 @@ impl<W: Write> Output for FileWriter<W> {
         self.write_long(text);
     }
 
+    fn pages(&mut self, pages: &[&[u8]]) {
+        match pages.size() <= SNAPSHOT_PACKED_BYTES_MAX {
+            true => string::write(self, &pages.concat()),
+            false => self.write_long(pages),
+        }
+    }
+
     fn end_element(&mut self) {
         if self.piece.len() >= WRITE_BYTES {
             self.ship();

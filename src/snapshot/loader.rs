@@ -310,6 +310,7 @@ impl<R: Read> Loader<R> {
                 let keys = keys.min(figures.load.total_bytes / EXPECTED_BYTES_PER_KEY);
                 env.keyspace.expect_keys(self.db, keys as usize, expires.min(keys) as usize);
             }
+            Ok(Item::ForeignIndexes(names)) => log_lost_indexes(&names),
             Ok(Item::ModuleAux { id, .. }) => {
                 skip(Unsupported::ModuleData(module_name(id)), figures, env)?;
             }
@@ -338,6 +339,12 @@ fn skip(found: Unsupported, figures: &mut Figures, env: &Env<'_>) -> Result<(), 
     figures.skipped.skip(found, env.config).map_err(LoadError::Unsupported)
 }
 
+fn log_lost_indexes(names: &[String]) {
+    for name in names {
+        log::warn!("The search index {name} is not loaded. Make it again with FT.CREATE");
+    }
+}
+
 fn lacks_bytes(damage: &Damage) -> bool {
     matches!(damage, Damage::Io(error) if error.kind() == ErrorKind::WouldBlock)
 }
@@ -359,7 +366,11 @@ pub fn announced_keys(
     loop {
         match reader.next_item() {
             Ok(
-                Item::Aux { .. } | Item::ModuleAux { .. } | Item::Function(_) | Item::Database(_),
+                Item::Aux { .. }
+                | Item::ModuleAux { .. }
+                | Item::ForeignIndexes(_)
+                | Item::Function(_)
+                | Item::Database(_),
             ) => {}
             Ok(Item::Hint { keys, .. }) => return Ok(Some(keys)),
             Ok(Item::End(_)) => return Ok(Some(0)),

@@ -71,7 +71,13 @@ impl<R: Read> Survey<R> {
                 Unsupported::key(self.db, key, type_name)
             }
             Ok(Item::ModuleAux { id, .. }) => Unsupported::ModuleData(module_name(id)),
-            Ok(Item::Key(_) | Item::EmptyKey(_) | Item::Function(_) | Item::Hint { .. }) => {
+            Ok(
+                Item::Key(_)
+                | Item::EmptyKey(_)
+                | Item::Function(_)
+                | Item::Hint { .. }
+                | Item::ForeignIndexes(_),
+            ) => {
                 return Ok(false);
             }
             Err(damage) => return Err(LoadError::Damage(self.reader.cause(damage))),

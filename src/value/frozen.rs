@@ -244,7 +244,10 @@ impl<'a> ValueMut<'a> {
             ValueMut::Hash(hash) => hash.table_mut(),
             ValueMut::Set(set) => set.table_mut(),
             ValueMut::Zset(zset) => zset.table_mut(),
-            ValueMut::String(_) | ValueMut::List(_) | ValueMut::Stream(_) => None,
+            ValueMut::String(_)
+            | ValueMut::List(_)
+            | ValueMut::Stream(_)
+            | ValueMut::Extension(_) => None,
         }
     }
 

@@ -2,6 +2,7 @@
 //! value. Used by the keyspace, the commands and the persistence formats. Does not depend on
 //! databases, clients or time.
 
+pub mod extension;
 pub mod field;
 pub mod frozen;
 pub mod hash;
@@ -15,6 +16,7 @@ pub mod stream;
 pub mod text;
 pub mod zset;
 
+pub use extension::Extension;
 pub use hash::Hash;
 pub use list::List;
 pub use record::Record;
@@ -23,6 +25,9 @@ pub use stream::Stream;
 pub use text::Text;
 pub use zset::Zset;
 
+use std::any::Any;
+
+use self::extension::KindId;
 use crate::base::alloc::Mover;
 use crate::base::{self, numbers};
 use crate::resp::{Args, Blob};
@@ -37,9 +42,11 @@ pub enum Type {
     Zset,
     Hash,
     Stream,
+    Extension(KindId),
 }
 
 impl Type {
+    /// The built-in types.
     pub const ALL: [Type; 6] =
         [Type::String, Type::List, Type::Set, Type::Zset, Type::Hash, Type::Stream];
 
@@ -51,12 +58,15 @@ impl Type {
             Type::Zset => "zset",
             Type::Hash => "hash",
             Type::Stream => "stream",
+            Type::Extension(id) => id.name(),
         }
     }
 
     /// Returns the type with this name, in upper or lower case. Returns `None` for other names.
     pub fn from_name(name: &[u8]) -> Option<Type> {
-        Type::ALL.into_iter().find(|t| name.eq_ignore_ascii_case(t.name().as_bytes()))
+        let built_in =
+            Type::ALL.into_iter().find(|t| name.eq_ignore_ascii_case(t.name().as_bytes()));
+        built_in.or_else(|| KindId::by_name(name).map(Type::Extension))
     }
 }
 
@@ -67,7 +77,7 @@ pub enum Encoding {
     Int,
     /// `embstr`: a short string that was set as a whole.
     Embstr,
-    /// `raw`: any other string.
+    /// `raw`: any other string, or a value of a further type.
     Raw,
     /// `intset`: integers in ascending order, in one allocation.
     Intset,
@@ -113,6 +123,7 @@ pub enum Value {
     Hash(Hash),
     Stream(Box<Stream>),
     Zset(Zset),
+    Extension(Box<dyn Extension>),
 }
 
 const _: () = assert!(size_of::<Value>() <= 32);
@@ -126,6 +137,7 @@ impl Value {
             Value::Hash(_) => Type::Hash,
             Value::Stream(_) => Type::Stream,
             Value::Zset(_) => Type::Zset,
+            Value::Extension(value) => Type::Extension(KindId::of(&**value)),
         }
     }
 
@@ -136,6 +148,7 @@ impl Value {
             Value::Set(set) => set.heap_bytes(),
             Value::Hash(hash) => hash.heap_bytes(),
             Value::Stream(stream) => stream.heap_bytes(),
+            Value::Extension(value) => value.heap_bytes(),
             Value::Zset(zset) => zset.heap_bytes(),
         }
     }
@@ -149,6 +162,7 @@ impl Value {
             Value::Set(set) => set.free_effort(),
             Value::Hash(hash) => hash.free_effort(),
             Value::Stream(stream) => stream.free_effort(),
+            Value::Extension(value) => value.free_effort(),
             Value::Zset(zset) => zset.free_effort(),
         }
     }
@@ -166,9 +180,16 @@ pub enum ValueRef<'a> {
     Hash(&'a Hash),
     Stream(&'a Stream),
     Zset(&'a Zset),
+    Extension(&'a dyn Extension),
 }
 
 impl<'a> ValueRef<'a> {
+    /// Returns the value if it has the further type `T`, such as `json::Document`.
+    pub fn extension<T: Extension>(self) -> Option<&'a T> {
+        let ValueRef::Extension(value) = self else { return None };
+        <dyn Any>::downcast_ref(value)
+    }
+
     /// Returns the bytes of a string. An integer is written to `digits` first. Returns `None` for
     /// other types.
     #[inline]
@@ -183,7 +204,8 @@ impl<'a> ValueRef<'a> {
             | ValueRef::Set(_)
             | ValueRef::Hash(_)
             | ValueRef::Zset(_)
-            | ValueRef::Stream(_) => None,
+            | ValueRef::Stream(_)
+            | ValueRef::Extension(_) => None,
         }
     }
 }
@@ -197,6 +219,7 @@ impl<'a> From<&'a Value> for ValueRef<'a> {
             Value::Hash(hash) => ValueRef::Hash(hash),
             Value::Stream(stream) => ValueRef::Stream(stream),
             Value::Zset(zset) => ValueRef::Zset(zset),
+            Value::Extension(value) => ValueRef::Extension(&**value),
         }
     }
 }
@@ -217,9 +240,11 @@ impl<'a> Place<'a> {
             ValueRef::Hash(hash) => hash.encoding() == Encoding::Hashtable,
             ValueRef::Set(set) => set.encoding() == Encoding::Hashtable,
             ValueRef::Zset(zset) => zset.encoding() == Encoding::Skiplist,
-            ValueRef::Int(_) | ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) => {
-                false
-            }
+            ValueRef::Int(_)
+            | ValueRef::String(_)
+            | ValueRef::List(_)
+            | ValueRef::Stream(_)
+            | ValueRef::Extension(_) => false,
         };
         if !is_table {
             return None;
@@ -229,7 +254,11 @@ impl<'a> Place<'a> {
             ValueRef::Hash(fields) => fields.prefetch_bucket(hash),
             ValueRef::Set(members) => members.prefetch_bucket(hash),
             ValueRef::Zset(members) => members.prefetch_bucket(hash),
-            ValueRef::Int(_) | ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) => {}
+            ValueRef::Int(_)
+            | ValueRef::String(_)
+            | ValueRef::List(_)
+            | ValueRef::Stream(_)
+            | ValueRef::Extension(_) => {}
         }
         Some(Place { value, hash })
     }
@@ -241,7 +270,11 @@ impl<'a> Place<'a> {
             ValueRef::Hash(fields) => fields.prefetch_entry(self.hash),
             ValueRef::Set(members) => members.prefetch_entry(self.hash),
             ValueRef::Zset(members) => members.prefetch_entry(self.hash),
-            ValueRef::Int(_) | ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) => {}
+            ValueRef::Int(_)
+            | ValueRef::String(_)
+            | ValueRef::List(_)
+            | ValueRef::Stream(_)
+            | ValueRef::Extension(_) => {}
         }
     }
 }
@@ -256,9 +289,16 @@ pub enum ValueMut<'a> {
     Hash(&'a mut Hash),
     Zset(&'a mut Zset),
     Stream(&'a mut Box<Stream>),
+    Extension(&'a mut Box<dyn Extension>),
 }
 
-impl ValueMut<'_> {
+impl<'a> ValueMut<'a> {
+    /// See [`ValueRef::extension`].
+    pub fn extension<T: Extension>(self) -> Option<&'a mut T> {
+        let ValueMut::Extension(value) = self else { return None };
+        <dyn Any>::downcast_mut(&mut **value)
+    }
+
     /// Moves some allocations of the value out of sparse pages. The first call passes the cursor 0.
     /// Returns the next cursor, or 0 at the end. Any cursor is valid.
     pub fn relocate(self, cursor: u64, mover: &mut Mover) -> u64 {
@@ -271,6 +311,7 @@ impl ValueMut<'_> {
             ValueMut::Set(set) => set.relocate(cursor, mover),
             ValueMut::Hash(hash) => hash.relocate(cursor, mover),
             ValueMut::Zset(zset) => zset.relocate(cursor, mover),
+            ValueMut::Extension(value) => value.relocate(cursor, mover),
             ValueMut::Stream(stream) => {
                 if cursor == 0 {
                     mover.boxed(stream);
@@ -290,6 +331,7 @@ impl<'a> From<&'a mut Value> for ValueMut<'a> {
             Value::Hash(hash) => ValueMut::Hash(hash),
             Value::Stream(stream) => ValueMut::Stream(stream),
             Value::Zset(zset) => ValueMut::Zset(zset),
+            Value::Extension(value) => ValueMut::Extension(value),
         }
     }
 }

@@ -18,6 +18,7 @@ use std::fmt;
 use std::mem::ManuallyDrop;
 use std::ptr::{self, NonNull};
 
+use super::extension::{Extension, KindId};
 use super::{Encoding, Hash, List, NewValue, Set, Stream, Text, Type};
 use super::{Value, ValueMut, ValueRef, Zset};
 use crate::base::alloc::size_class;
@@ -80,6 +81,8 @@ enum Form {
     Stream = 6,
     /// A `Zset` in the value field.
     Zset = 7,
+    /// A `Box<dyn Extension>` in the value field.
+    Extension = 8,
 }
 
 impl Form {
@@ -91,6 +94,7 @@ impl Form {
             Value::Hash(_) => Form::Hash,
             Value::Stream(_) => Form::Stream,
             Value::Zset(_) => Form::Zset,
+            Value::Extension(_) => Form::Extension,
         }
     }
 
@@ -104,6 +108,7 @@ impl Form {
             Form::Hash => value_bytes_of::<Hash>(),
             Form::Stream => value_bytes_of::<Box<Stream>>(),
             Form::Zset => value_bytes_of::<Zset>(),
+            Form::Extension => value_bytes_of::<Box<dyn Extension>>(),
         }
     }
 }
@@ -255,6 +260,7 @@ impl Record {
                     Form::Set => ValueRef::Set(&*field.cast()),
                     Form::Hash => ValueRef::Hash(&*field.cast()),
                     Form::Zset => ValueRef::Zset(&*field.cast()),
+                    Form::Extension => ValueRef::Extension(&**field.cast::<Box<dyn Extension>>()),
                     Form::Stream => ValueRef::Stream(&*field.cast::<Box<Stream>>()),
                 }
             },
@@ -266,7 +272,13 @@ impl Record {
     pub fn is_boxed(&self) -> bool {
         match self.form() {
             Form::Int | Form::Inline => false,
-            Form::Text | Form::List | Form::Set | Form::Hash | Form::Stream | Form::Zset => true,
+            Form::Text
+            | Form::List
+            | Form::Set
+            | Form::Hash
+            | Form::Stream
+            | Form::Zset
+            | Form::Extension => true,
         }
     }
 
@@ -291,7 +303,14 @@ impl Record {
             Form::Hash => Type::Hash,
             Form::Stream => Type::Stream,
             Form::Zset => Type::Zset,
+            Form::Extension => Type::Extension(self.kind_id()),
         }
+    }
+
+    #[cold]
+    fn kind_id(&self) -> KindId {
+        let ValueRef::Extension(value) = self.value() else { unreachable!("the form says so") };
+        KindId::of(value)
     }
 
     pub fn encoding(&self) -> Encoding {
@@ -306,6 +325,7 @@ impl Record {
             ValueRef::Hash(hash) => hash.encoding(),
             ValueRef::Zset(zset) => zset.encoding(),
             ValueRef::Stream(_) => Encoding::Stream,
+            ValueRef::Extension(_) => Encoding::Raw,
         }
     }
 
@@ -348,6 +368,7 @@ impl Record {
             ValueRef::Hash(hash) => hash.heap_bytes(),
             ValueRef::Zset(zset) => zset.heap_bytes(),
             ValueRef::Stream(stream) => stream.heap_bytes(),
+            ValueRef::Extension(value) => value.heap_bytes(),
         };
         self.shape().class() + owned
     }
@@ -368,6 +389,7 @@ impl Record {
             ValueRef::Hash(hash) => hash.free_effort(),
             ValueRef::Zset(zset) => zset.free_effort(),
             ValueRef::Stream(stream) => stream.free_effort(),
+            ValueRef::Extension(value) => value.free_effort(),
         }
     }
 
@@ -470,7 +492,8 @@ impl Record {
             | ValueRef::Set(_)
             | ValueRef::Hash(_)
             | ValueRef::Zset(_)
-            | ValueRef::Stream(_) => None,
+            | ValueRef::Stream(_)
+            | ValueRef::Extension(_) => None,
         };
         if let Some(bytes) = bytes {
             self.assign(NewValue::Owned(Value::String(bytes.into())), self.expire_at());
@@ -482,7 +505,8 @@ impl Record {
                 | ValueMut::Set(_)
                 | ValueMut::Hash(_)
                 | ValueMut::Zset(_)
-                | ValueMut::Stream(_),
+                | ValueMut::Stream(_)
+                | ValueMut::Extension(_),
             )
             | None => None,
         }
@@ -516,6 +540,7 @@ impl Record {
                 Form::Hash => ValueMut::Hash(&mut *field.cast()),
                 Form::Stream => ValueMut::Stream(&mut *field.cast()),
                 Form::Zset => ValueMut::Zset(&mut *field.cast()),
+                Form::Extension => ValueMut::Extension(&mut *field.cast()),
             }
         })
     }
@@ -538,6 +563,7 @@ impl Record {
                 ValueMut::Hash(hash) => Value::Hash(ptr::read(hash)),
                 ValueMut::Stream(stream) => Value::Stream(ptr::read(stream)),
                 ValueMut::Zset(zset) => Value::Zset(ptr::read(zset)),
+                ValueMut::Extension(value) => Value::Extension(ptr::read(value)),
             }
         })
     }
@@ -601,6 +627,7 @@ impl Record {
             (ValueRef::Set(set), _) => NewValue::Owned(Value::Set(set.clone())),
             (ValueRef::Hash(hash), _) => NewValue::Owned(Value::Hash(hash.clone())),
             (ValueRef::Zset(zset), _) => NewValue::Owned(Value::Zset(zset.clone())),
+            (ValueRef::Extension(value), _) => NewValue::Owned(Value::Extension(value.duplicate())),
             (ValueRef::Stream(stream), _) => {
                 NewValue::Owned(Value::Stream(Box::new(stream.clone())))
             }
@@ -670,6 +697,7 @@ impl Record {
             5 => Form::Hash,
             6 => Form::Stream,
             7 => Form::Zset,
+            8 => Form::Extension,
             _ => unreachable!("a record has the number of a form"),
         }
     }
@@ -728,6 +756,7 @@ impl Record {
                         Value::Hash(hash) => field.cast().write(hash),
                         Value::Stream(stream) => field.cast().write(stream),
                         Value::Zset(zset) => field.cast().write(zset),
+                        Value::Extension(value) => field.cast().write(value),
                     }
                 }
                 Content::Inline { bytes, raw } => {

@@ -82,6 +82,7 @@ pub(super) fn read(path: &Path, visit: &mut dyn FnMut(Content<'_>) -> Result<()>
             Ok(Item::UnsupportedKey { key, type_name, .. }) => {
                 break Unsupported::key(db, key, type_name);
             }
+            Ok(Item::ForeignIndexes(_)) => {}
             Ok(Item::ModuleAux { id, .. }) => break Unsupported::ModuleData(module_name(id)),
             Ok(Item::End(_)) => return Ok(()),
             Err(damage) => return Err(at(path)(reader.cause(damage))),

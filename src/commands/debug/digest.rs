@@ -70,6 +70,9 @@ impl Digest {
                 });
             }
             ValueRef::Stream(stream) => self.mix_stream(stream),
+            ValueRef::Extension(value) => {
+                value.save(&mut |field| field.visit_bytes(&mut |bytes| self.mix(bytes)));
+            }
         }
         if record.has_expire() {
             self.add(b"!!expire!!");
@@ -101,6 +104,7 @@ fn type_number(kind: Type) -> u32 {
         Type::Set => 2,
         Type::Zset => 3,
         Type::Hash => 4,
+        Type::Extension(_) => 5,
         Type::Stream => 6,
     }
 }

@@ -180,7 +180,11 @@ pub(super) fn htstats_key(ctx: &mut Context<'_>) -> Result<(), Error> {
     let without = Lookup::NOTOUCH | Lookup::NONOTIFY;
     let found = ctx.core.keyspace.lookup_read_with(ctx.client.db, &key, without);
     let stats = match found.ok_or(Error::NoSuchKey)?.value() {
-        ValueRef::Int(_) | ValueRef::String(_) | ValueRef::List(_) | ValueRef::Stream(_) => None,
+        ValueRef::Int(_)
+        | ValueRef::String(_)
+        | ValueRef::List(_)
+        | ValueRef::Stream(_)
+        | ValueRef::Extension(_) => None,
         ValueRef::Set(set) => set.table_stats(),
         ValueRef::Hash(hash) => hash.table_stats(),
         ValueRef::Zset(zset) => zset.table_stats(),

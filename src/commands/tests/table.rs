@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value, json};
 
 use crate::commands::FAMILIES;
+use crate::dispatch::command::Group;
 use crate::dispatch::keyspec::{Begin, Find, KeySpec};
 use crate::dispatch::syntax::{self, Argument, ArgumentType};
 use crate::dispatch::{Registered, Table};
@@ -173,6 +174,11 @@ fn every_command_matches_its_description_in_a_real_server() {
     let mut wrong = Vec::new();
     for registered in table.all().iter().filter(|it| !OURS_ALONE.contains(&it.full_name)) {
         let name = registered.full_name;
+        // The recorded servers have no modules.
+        if matches!(registered.group, Group::Search | Group::Extension(_)) {
+            assert!(syntax::arguments_of(registered.command).is_ok(), "the syntax of {name}");
+            continue;
+        }
         let known = servers.iter().filter_map(|(server, all)| Some((server, all.get(name)?)));
         let known: Vec<_> = known.map(|(server, it)| (server, comparable(it.clone()))).collect();
         assert!(!known.is_empty(), "no real server has {name}");

@@ -88,6 +88,18 @@ pub(super) fn scripting_engines(core: &Core, _: &Totals, fields: &mut Fields) {
     });
 }
 
+pub(super) fn modules(_: &Core, _: &Totals, fields: &mut Fields) {
+    for module in crate::value::extension::modules() {
+        fields.add_group("module", "", |parts| {
+            parts.add("name", module.name);
+            parts.add("ver", u64::from(module.version));
+            parts.add("api", 1);
+            parts.add("filters", 0);
+            ["usedby", "using", "options"].into_iter().for_each(|name| parts.add(name, "[]"));
+        });
+    }
+}
+
 fn fragmentation(core: &Core, fields: &mut Fields) {
     let system = &core.stats.system;
     let rows = [

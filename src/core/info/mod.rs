@@ -77,7 +77,7 @@ const SECTIONS: &[Section] = &[
     (Sections::REPLICATION, "Replication", replication::replication),
     (Sections::CPU, "CPU", server::cpu),
     (Sections::HOTKEYS, "Hotkeys", stats::hot_keys),
-    (Sections::MODULES, "Modules", |_, _, _| {}),
+    (Sections::MODULES, "Modules", data::modules),
     (Sections::COMMANDSTATS, "Commandstats", commands::commandstats),
     (Sections::ERRORSTATS, "Errorstats", commands::errorstats),
     (Sections::LATENCYSTATS, "Latencystats", commands::latencystats),
@@ -181,6 +181,7 @@ mod tests {
     fn sections_are_separated_by_a_blank_line() {
         let core = Core::new(Default::default(), Vec::new(), Default::default());
         let text = core.info(Sections::MODULES | Sections::CLUSTER, None);
-        assert_eq!(text, "# Modules\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n");
+        assert!(text.starts_with("# Modules\r\nmodule:name="), "{text}");
+        assert!(text.ends_with("]\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n"), "{text}");
     }
 }

@@ -124,6 +124,7 @@ fn edit(mut value: ValueMut<'_>, rng: &mut Rng, times: u64, grows: bool) -> bool
         ValueMut::Zset(zset) => (edit_zset(zset, rng, grows), zset.is_empty()).1,
         ValueMut::List(list) => (edit_list(list, rng, grows), list.is_empty()).1,
         ValueMut::Stream(stream) => (edit_stream(stream, rng, grows), false).1,
+        ValueMut::Extension(_) => unreachable!("this test makes only built-in types"),
         ValueMut::String(text) => (edit_string(text, rng), false).1,
     })
 }

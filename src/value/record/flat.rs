@@ -81,6 +81,7 @@ impl Record {
     fn prefetch_boxed(&self) -> usize {
         let bytes = self.heap_bytes();
         match (self.encoding(), self.value()) {
+            (_, ValueRef::Extension(_)) => {}
             (Encoding::Raw | Encoding::Listpack | Encoding::Intset, _) => {
                 prefetch_after_first_line(self.value_address(), bytes - self.shape().class());
             }
@@ -102,6 +103,7 @@ impl Record {
                 zset.listpack().map_or(self.address(), |it| it.as_bytes().as_ptr())
             }
             ValueRef::Stream(stream) => std::ptr::from_ref(stream).cast(),
+            ValueRef::Extension(value) => std::ptr::from_ref(value).cast(),
         }
     }
 }

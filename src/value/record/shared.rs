@@ -29,7 +29,7 @@ pub enum Lent {
         expire_at: Option<i64>,
         text: Borrower,
     },
-    /// A list or a stream. The charge counts its memory, if the keyspace has given it up.
+    /// A value in shared parts. The charge counts its memory, if the keyspace has given it up.
     Nodes {
         record: Record,
         _charge: Charge,
@@ -46,7 +46,7 @@ impl Record {
             && matches!(self.encoding(), Raw | Quicklist | Stream | Hashtable | Skiplist)
     }
 
-    /// Lends a string, a list or a stream. Returns `None` for other values. `is_leaving` is true if
+    /// Lends a value. Returns `None` for a table or an inline value. `is_leaving` is true if
     /// the caller drops the value next. Never moves the record.
     pub fn lend(&mut self, meter: &Meter, is_leaving: bool) -> Option<Lent> {
         let value = match self.boxed_mut()? {
@@ -60,6 +60,7 @@ impl Record {
             }
             ValueMut::List(list) => Value::List(list.share()),
             ValueMut::Stream(stream) => Value::Stream(Box::new(stream.share())),
+            ValueMut::Extension(value) => Value::Extension(value.share()),
             ValueMut::Set(_) | ValueMut::Hash(_) | ValueMut::Zset(_) => return None,
         };
         let _charge = meter.charge(if is_leaving { value.heap_bytes() } else { 0 });
