@@ -59,6 +59,7 @@ mod http;
 #[doc(hidden)]
 pub mod internals;
 mod io;
+mod json;
 mod keyspace;
 mod log;
 mod memory;

@@ -1,0 +1,225 @@
+//! The format of small values. It exists only in memory, so readers trust it.
+//!
+//! An *item* is a tag of one byte and a body. The tag implies the length of the body, or two bytes
+//! of length follow the tag. So a reader skips any item in one step. Numbers are little-endian.
+//!
+//! The body of an array is a sequence of items. In an object, a name precedes each item. An array
+//! of floats has only their bodies, because its own tag implies their tag.
+
+use super::number::{Number, by_text};
+
+pub const NULL: u8 = 0;
+pub const FALSE: u8 = 1;
+pub const TRUE: u8 = 2;
+/// An `f32` that stands for its exact value.
+pub const F32_EXACT: u8 = 3;
+/// An `f32` that stands for the value of its shortest text.
+pub const F32_TEXT: u8 = 4;
+const F64: u8 = 5;
+/// Signed integers of 1 to 9 bytes.
+const INT: u8 = 6;
+const INT_LAST: u8 = 14;
+pub const STRING: u8 = 15;
+pub const OBJECT: u8 = 16;
+pub const ARRAY: u8 = 17;
+/// The tags between [`ARRAY`] and this one are `ARRAY` plus the tag of the elements.
+pub const ARRAY_LAST: u8 = ARRAY + F64;
+/// The integers from 0 on, without a body.
+const SMALL_INT: u8 = ARRAY_LAST + 1;
+/// Strings from the length 0 on.
+pub const SHORT_STRING: u8 = 128;
+
+/// In the place of a name's length: eight bytes of length follow.
+const LONG_NAME: u8 = u8::MAX;
+
+#[derive(Clone, Copy, Debug)]
+pub struct Item<'a> {
+    pub tag: u8,
+    pub body: &'a [u8],
+}
+
+/// `None` if the length is stored.
+#[inline]
+fn implied_len(tag: u8) -> Option<usize> {
+    match tag {
+        SHORT_STRING.. => Some(usize::from(tag - SHORT_STRING)),
+        NULL | FALSE | TRUE | SMALL_INT..SHORT_STRING => Some(0),
+        F32_EXACT | F32_TEXT => Some(4),
+        F64 => Some(8),
+        INT..=INT_LAST => Some(usize::from(tag - INT) + 1),
+        STRING..=ARRAY_LAST => None,
+    }
+}
+
+#[inline]
+fn take<'a>(bytes: &mut &'a [u8], len: usize) -> &'a [u8] {
+    bytes.split_off(..len).expect("a whole item")
+}
+
+#[inline]
+fn fixed<const LEN: usize>(bytes: &[u8]) -> [u8; LEN] {
+    bytes.try_into().expect("the length that the tag implies")
+}
+
+impl<'a> Item<'a> {
+    /// Takes an item from the front of `bytes`.
+    #[inline]
+    pub fn read(bytes: &mut &'a [u8]) -> Self {
+        Item::read_body(take(bytes, 1)[0], bytes)
+    }
+
+    #[inline]
+    fn read_body(tag: u8, bytes: &mut &'a [u8]) -> Self {
+        let len =
+            implied_len(tag).unwrap_or_else(|| u16::from_le_bytes(fixed(take(bytes, 2))).into());
+        Item { tag, body: take(bytes, len) }
+    }
+
+    pub fn string(body: &'a [u8]) -> Self {
+        Item { tag: u8::try_from(usize::from(SHORT_STRING) + body.len()).unwrap_or(STRING), body }
+    }
+
+    #[inline]
+    pub fn write(self, out: &mut Vec<u8>) {
+        match implied_len(self.tag) {
+            Some(_) => out.push(self.tag),
+            None => out.extend_from_slice(&header(self.tag, self.body.len())),
+        }
+        out.extend_from_slice(self.body);
+    }
+
+    /// The item must be a number.
+    pub fn number(self) -> Number {
+        match self.tag {
+            F32_EXACT => Number::Float(self.f32().into()),
+            F32_TEXT => Number::Float(by_text(self.f32())),
+            F64 => Number::Float(f64::from_le_bytes(fixed(self.body))),
+            INT..=INT_LAST => {
+                let (&high, low) = self.body.split_last().expect("an integer has a byte");
+                Number::Int(
+                    low.iter().rfold((high as i8).into(), |int, &it| int << 8 | i128::from(it)),
+                )
+            }
+            tag => Number::Int((tag - SMALL_INT).into()),
+        }
+    }
+
+    pub fn f32(self) -> f32 {
+        f32::from_le_bytes(fixed(self.body))
+    }
+
+    /// The item must be a container.
+    pub fn entries(self) -> Entries<'a> {
+        Entries { tag: self.tag, rest: self.body }
+    }
+}
+
+pub const HEADER_BYTES: usize = 3;
+
+pub fn header(tag: u8, len: usize) -> [u8; HEADER_BYTES] {
+    let [low, high] = u16::try_from(len).expect("a packed value is small").to_le_bytes();
+    [tag, low, high]
+}
+
+pub fn write_name(out: &mut Vec<u8>, name: &[u8]) {
+    if name.len() < LONG_NAME.into() {
+        out.push(name.len() as u8);
+    } else {
+        out.push(LONG_NAME);
+        out.extend_from_slice(&(name.len() as u64).to_le_bytes());
+    }
+    out.extend_from_slice(name);
+}
+
+pub fn write_number(out: &mut Vec<u8>, number: Number) {
+    let mut write = |tag, body: &[u8]| Item { tag, body }.write(out);
+    match number {
+        Number::Int(int) if (0..(SHORT_STRING - SMALL_INT).into()).contains(&int) => {
+            write(SMALL_INT + int as u8, &[]);
+        }
+        Number::Int(int) => {
+            let last = (i128::BITS - int.max(!int).leading_zeros()) as u8 / 8;
+            write(INT + last, &int.to_le_bytes()[..=last.into()]);
+        }
+        Number::Float(float) => match float as f32 {
+            narrow if f64::from(narrow) == float => write(F32_EXACT, &narrow.to_le_bytes()),
+            narrow if by_text(narrow) == float => write(F32_TEXT, &narrow.to_le_bytes()),
+            _ => write(F64, &float.to_le_bytes()),
+        },
+    }
+}
+
+/// Returns the tag and the body of an array of floats that equals `container`, if that is shorter.
+pub fn pack_floats(container: Item<'_>) -> Option<(u8, Vec<u8>)> {
+    let items = || container.entries().map(|(_, item)| item);
+    if container.tag != ARRAY || !items().all(|item| matches!(item.tag, F32_EXACT..=F64)) {
+        return None;
+    }
+    let fits_text = |it: Item| it.tag == F32_TEXT || by_text(it.f32()) == f64::from(it.f32());
+    let tag = match items().map(|item| item.tag).max()? {
+        F32_TEXT if !items().all(fits_text) => return None,
+        tag => tag,
+    };
+    let len = items().count() * implied_len(tag)?;
+    if len > container.body.len() {
+        return None;
+    }
+    let mut body = Vec::with_capacity(len);
+    for item in items() {
+        match tag {
+            F64 => body.extend(item.number().as_f64().to_le_bytes()),
+            _ => body.extend(item.f32().to_le_bytes()),
+        }
+    }
+    Some((ARRAY + tag, body))
+}
+
+/// The names and items of a container. The names in an array are empty.
+#[derive(Clone, Debug, Default)]
+pub struct Entries<'a> {
+    tag: u8,
+    pub rest: &'a [u8],
+}
+
+impl Entries<'_> {
+    /// The size of each entry, if all have the same.
+    fn stride(&self) -> Option<usize> {
+        if self.tag > ARRAY { implied_len(self.tag - ARRAY) } else { None }
+    }
+
+    pub fn len(&self) -> usize {
+        self.stride().map_or_else(|| self.clone().count(), |stride| self.rest.len() / stride)
+    }
+
+    pub fn advance(&mut self, count: usize) {
+        match self.stride() {
+            Some(stride) => {
+                self.rest = self.rest.get(count.saturating_mul(stride)..).unwrap_or(&[])
+            }
+            None => self.take(count).for_each(drop),
+        }
+    }
+}
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = (&'a [u8], Item<'a>);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let rest = &mut self.rest;
+        if rest.is_empty() {
+            return None;
+        }
+        Some(match self.tag {
+            OBJECT => {
+                let len = match take(rest, 1)[0] {
+                    LONG_NAME => u64::from_le_bytes(fixed(take(rest, 8))) as usize,
+                    len => len.into(),
+                };
+                (take(rest, len), Item::read(rest))
+            }
+            ARRAY => (&[], Item::read(rest)),
+            tag => (&[], Item::read_body(tag - ARRAY, rest)),
+        })
+    }
+}
