@@ -8,9 +8,9 @@ const COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo 
 
 /// The names of the commands in the modules that come with Redis 8 begin with one of these words
 /// and a dot.
-const MODULES: &str = "bf cf cms ft _ft json search tdigest timeseries topk ts";
+const MODULES: &str = "cf cms ft _ft search tdigest timeseries topk ts";
 
-const CATEGORIES: &str = "array bloom cms cuckoo json search tdigest timeseries topk";
+const CATEGORIES: &str = "array cms cuckoo tdigest timeseries topk";
 
 /// Whether a rule names something that only other servers have. `name` follows the sign of the
 /// rule.

@@ -12,8 +12,6 @@ use crate::resp::Args;
 const TYPES: &[(&[&str], &str)] = &[
     (&["ARDEL", "ARDELRANGE", "ARINSERT", "ARMSET", "ARRING", "ARSEEK", "ARSET"], "array"),
     (&["VADD", "VREM", "VSETATTR"], "vectorset"),
-    (&["JSON."], "ReJSON-RL"),
-    (&["BF."], "MBbloom--"),
     (&["CF."], "MBbloomCF"),
     (&["CMS."], "CMSk-TYPE"),
     (&["TOPK."], "TopK-TYPE"),

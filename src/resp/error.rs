@@ -108,7 +108,7 @@ impl Error {
     /// Whether the stored data can cause this error for a valid write command. Every other error
     /// shows that this node does not understand the command.
     pub fn is_about_data(&self) -> bool {
-        const PHRASES: [&str; 12] = [
+        const PHRASES: [&str; 19] = [
             "WRONGTYPE ",
             "INVALIDOBJ ",
             "BUSYKEY ",
@@ -121,6 +121,13 @@ impl Error {
             "specified in XSETID is smaller",
             "requires the key to exist",
             "ERR Library ",
+            "ERR Path '",
+            "ERR new objects must be created",
+            "on a key that doesn't exist",
+            "ERR index out of bounds",
+            "ERR item exists",
+            "ERR not found",
+            "ERR non scaling filter is full",
         ];
         match self {
             Error::WrongType

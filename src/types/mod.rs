@@ -4,6 +4,7 @@
 //! Everything else follows from [`ALL`]: TYPE, MODULE LIST, ACL categories, files, snapshots and
 //! moves of slots. No other folder names one of these folders.
 
+mod json;
 
 use crate::dispatch::{Command, Context};
 use crate::keyspace::events::EventClass;
@@ -13,7 +14,7 @@ use crate::value::extension::{Extension, Kind};
 use crate::value::{NewValue, Record, Value};
 
 pub const ALL: &[(&Kind, &[Command])] =
-    &[];
+    &[(json::KIND, json::COMMANDS)];
 
 fn of_record<T: Extension>(record: &Record) -> Result<&T, Error> {
     record.value().extension().ok_or(Error::WrongType)

@@ -156,7 +156,12 @@ fn add_exec(core: &mut Core, client: &mut Client, table: &Table, exec: Args<'_>,
 /// Whether a command can be split by slots. MSET needs a value for each key.
 pub(super) fn can_split(command: &Command, args: Args<'_>) -> bool {
     matches!(command.policy, Policy::Split(_) | Policy::SplitElements)
-        && (args.len() - 1).is_multiple_of(command.legacy_range.step as usize)
+        && (keys_end(command, args) - 1).is_multiple_of(command.legacy_range.step as usize)
+}
+
+/// Each part repeats the arguments from this index on, such as the path of JSON.MGET.
+fn keys_end(command: &Command, args: Args<'_>) -> usize {
+    args.len() + 1 - command.legacy_range.last.unsigned_abs() as usize
 }
 
 /// Adds a part for each slot. Returns their number and their join.
@@ -164,7 +169,7 @@ fn add_split(round: &mut Round, command: &Command, args: Args<'_>) -> (usize, Jo
     let (step, mut finder) = (command.legacy_range.step as usize, SlotFinder::default());
     let (mut parts, mut indexes) = (Vec::new(), BTreeMap::new());
     let mut order = Vec::with_capacity(args.len() / step);
-    for first in (1..args.len()).step_by(step) {
+    for first in (1..keys_end(command, args)).step_by(step) {
         let slot = finder.slot_of(args.at(first));
         let index = *indexes.entry(slot).or_insert_with(|| {
             parts.push((slot, vec![args.at(0)]));
@@ -173,7 +178,8 @@ fn add_split(round: &mut Round, command: &Command, args: Args<'_>) -> (usize, Jo
         parts[index].1.extend(args.iter_from(first).take(step));
         order.push(index as u16);
     }
-    for (slot, words) in parts {
+    for (slot, mut words) in parts {
+        words.extend(args.iter_from(keys_end(command, args)));
         let start = round.requests.len();
         write_command(&mut round.requests, words.into_iter());
         round.add_part(Target::Slot(slot), start, is_repeatable(command, args));
