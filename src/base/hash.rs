@@ -39,6 +39,27 @@ pub fn hash(bytes: &[u8]) -> u64 {
     SipHasher13::new_with_keys(SEED[0].load(Relaxed), SEED[1].load(Relaxed)).hash(bytes)
 }
 
+/// Computes MurmurHash64A. Reads words in little-endian order on every machine.
+#[inline]
+pub fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
+    const M: u64 = 0xC6A4_A793_5BD1_E995;
+    const SHIFT: u32 = 47;
+    let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(M);
+    let (words, rest) = bytes.as_chunks::<8>();
+    for &word in words {
+        let mixed = u64::from_le_bytes(word).wrapping_mul(M);
+        let mixed = (mixed ^ mixed >> SHIFT).wrapping_mul(M);
+        hash = (hash ^ mixed).wrapping_mul(M);
+    }
+    if !rest.is_empty() {
+        let mut last = [0; 8];
+        last[..rest.len()].copy_from_slice(rest);
+        hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(M);
+    }
+    hash = (hash ^ hash >> SHIFT).wrapping_mul(M);
+    hash ^ hash >> SHIFT
+}
+
 /// Returns two names whose hashes have the same low 32 bits.
 #[cfg(test)]
 pub fn twins() -> [Vec<u8>; 2] {

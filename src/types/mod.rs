@@ -4,6 +4,7 @@
 //! Everything else follows from [`ALL`]: TYPE, MODULE LIST, ACL categories, files, snapshots and
 //! moves of slots. No other folder names one of these folders.
 
+mod bloom;
 mod json;
 
 use crate::dispatch::{Command, Context};
@@ -14,7 +15,7 @@ use crate::value::extension::{Extension, Kind};
 use crate::value::{NewValue, Record, Value};
 
 pub const ALL: &[(&Kind, &[Command])] =
-    &[(json::KIND, json::COMMANDS)];
+    &[(json::KIND, json::COMMANDS), (bloom::KIND, bloom::COMMANDS)];
 
 fn of_record<T: Extension>(record: &Record) -> Result<&T, Error> {
     record.value().extension().ok_or(Error::WrongType)

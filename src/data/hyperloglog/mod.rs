@@ -169,29 +169,9 @@ fn raise(
 /// Returns the register index and the register value for an element. The value is one more than the
 /// number of trailing zeros in the rest of the hash.
 fn register_of(element: &[u8]) -> (usize, u8) {
-    let hash = murmur64a(element);
+    let hash = crate::base::hash::murmur64a(element, SEED);
     let rest = hash >> INDEX_BITS | 1 << (u64::BITS as usize - INDEX_BITS);
     (hash as usize % REGISTERS, rest.trailing_zeros() as u8 + 1)
-}
-
-/// Computes MurmurHash64A. Reads words in little-endian order on every machine.
-fn murmur64a(bytes: &[u8]) -> u64 {
-    const M: u64 = 0xC6A4_A793_5BD1_E995;
-    const SHIFT: u32 = 47;
-    let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(M);
-    let (words, rest) = bytes.as_chunks::<8>();
-    for &word in words {
-        let mixed = u64::from_le_bytes(word).wrapping_mul(M);
-        let mixed = (mixed ^ mixed >> SHIFT).wrapping_mul(M);
-        hash = (hash ^ mixed).wrapping_mul(M);
-    }
-    if !rest.is_empty() {
-        let mut last = [0; 8];
-        last[..rest.len()].copy_from_slice(rest);
-        hash = (hash ^ u64::from_le_bytes(last)).wrapping_mul(M);
-    }
-    hash = (hash ^ hash >> SHIFT).wrapping_mul(M);
-    hash ^ hash >> SHIFT
 }
 
 /// Converts a string to the dense form. Returns whether it was sparse.
