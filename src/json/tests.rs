@@ -218,7 +218,8 @@ proptest! {
                 cursor = document.relocate(cursor, mover);
             }
             prop_assert!(text(document.root()) == model.text());
-            let container = document.root().as_array().unwrap().get(1).unwrap().container().unwrap();
+            let outer = document.root().as_array().unwrap();
+            let container = outer.get(1).and_then(Node::container).unwrap();
             prop_assert_eq!(container.len(), model.entries.len());
             for (at, (name, value)) in model.entries.iter().enumerate().step_by(7) {
                 prop_assert_eq!(&text(container.get(at).unwrap()), value);
@@ -229,7 +230,10 @@ proptest! {
     }
 
     #[test]
-    fn floats_keep_their_text(floats in prop::collection::vec(any::<(f32, f64, u8)>(), 0..300), kinds in 1..4u8) {
+    fn floats_keep_their_text(
+        floats in prop::collection::vec(any::<(f32, f64, u8)>(), 0..300),
+        kinds in 1..4u8,
+    ) {
         let texts = floats.iter().map(|&(narrow, wide, kind)| {
             let float = [number::by_text(narrow), narrow.into(), wide][usize::from(kind % kinds)];
             ryu::Buffer::new().format(float).to_owned()

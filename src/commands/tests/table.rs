@@ -175,7 +175,7 @@ fn every_command_matches_its_description_in_a_real_server() {
     for registered in table.all().iter().filter(|it| !OURS_ALONE.contains(&it.full_name)) {
         let name = registered.full_name;
         // The recorded servers have no modules.
-        if matches!(registered.group, Group::Search | Group::Extension(_)) {
+        if matches!(registered.command.group, Group::Search | Group::Extension(_)) {
             assert!(syntax::arguments_of(registered.command).is_ok(), "the syntax of {name}");
             continue;
         }

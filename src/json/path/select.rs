@@ -10,6 +10,8 @@ use crate::json::{Container, DEPTH_MAX, Error, Node, Number, Place, View};
 const BYTES_GRANTED: usize = 64 * 1024;
 /// For each byte of the document. A step is about the visit of one value.
 const STEPS_PER_BYTE: usize = 16;
+/// For the values and their places. `$..*` repeats each byte once for each level.
+const RESULT_BYTES_PER_BYTE: usize = 2 * DEPTH_MAX;
 /// A step compares or hashes this many bytes.
 const BYTES_PER_STEP: usize = 16;
 /// For each unit of a pattern's weight.
@@ -26,7 +28,7 @@ fn spend(left: &mut usize, amount: usize) -> Walked {
     Ok(())
 }
 
-/// Passes each value with its place to `found`. `$..*` is within the limits for any document.
+/// Passes each value with its place to `found`.
 pub(super) fn each<'a>(
     segments: &[Segment],
     root: Node<'a>,
@@ -34,12 +36,12 @@ pub(super) fn each<'a>(
     found: &mut dyn FnMut(&[usize], Node<'a>),
 ) -> Result<(), Error> {
     let size = if is_limited { root.bytes() + BYTES_GRANTED } else { usize::MAX };
-    let (mut values_left, mut bytes_left) = (size, size.saturating_mul(DEPTH_MAX + 1));
+    let (mut values_left, mut bytes_left) = (size, size.saturating_mul(RESULT_BYTES_PER_BYTE));
     let steps_left = size.saturating_mul(STEPS_PER_BYTE);
     let mut walk = Walk { root, place: Place::new(), steps_left, compiled: None };
     let walked = walk.segments(segments, root, &mut |place, node| {
         found(place, node);
-        spend(&mut values_left, 1).and(spend(&mut bytes_left, node.bytes()))
+        spend(&mut values_left, 1).and(spend(&mut bytes_left, node.bytes() + size_of_val(place)))
     });
     walked.map_err(|Exhausted| Error::TooCostly)
 }

@@ -57,9 +57,10 @@ pub fn set(ctx: &mut Context<'_>) -> Result<(), Error> {
         is_allowed
     } else {
         match write::<Document>(&mut ctx.core.keyspace, ctx.client.db, &key)? {
-            Some(document) => {
-                apply(plan_set(document.root(), &path, value.root(), condition)?, document)?
-            }
+            Some(document) => apply(
+                plan_set(document.root(), &path, path.last_name(), value.root(), condition)?,
+                document,
+            )?,
             None if condition == Condition::IfPresent => false,
             None => return Err(not_at_root()),
         }
@@ -95,7 +96,8 @@ fn parse_options(mut cursor: Cursor<'_>) -> Result<(Condition, Option<Precision>
 /// Replaces all matches. Without a match, adds a member if its object exists.
 fn plan_set<'v>(
     root: Node<'_>,
-    path: &'v Path,
+    path: &Path,
+    last_name: Option<&'v [u8]>,
     value: Node<'v>,
     condition: Condition,
 ) -> Result<Edits<'v>, Error> {
@@ -110,7 +112,7 @@ fn plan_set<'v>(
     if !path.is_singular() {
         return Err(Error::err("wrong static path"));
     }
-    let name = path.last_name().ok_or_else(|| Error::err("array index out of range"))?;
+    let name = last_name.ok_or_else(|| Error::err("array index out of range"))?;
     if let Some((place, parent)) = path.parents(root)?.pop()
         && let Some(object) = parent.as_object()
     {
@@ -130,7 +132,8 @@ impl<'v> Staged<'v> {
     fn set(
         &mut self,
         stored: Option<&Document>,
-        path: &'v Path,
+        path: &Path,
+        last_name: Option<&'v [u8]>,
         value: &'v Document,
     ) -> Result<(), Error> {
         if path.is_root() {
@@ -143,7 +146,7 @@ impl<'v> Staged<'v> {
             take(&mut self.edits).apply(self.document.as_mut().expect("edits have a document"));
         }
         let root = self.document.as_ref().or(stored).ok_or_else(not_at_root)?.root();
-        self.edits = plan_set(root, path, value.root(), Condition::Always)?;
+        self.edits = plan_set(root, path, last_name, value.root(), Condition::Always)?;
         Ok(self.edits.check()?)
     }
 }
@@ -153,16 +156,15 @@ pub fn mset(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_args_max(ctx, ctx.args.len() - (ctx.args.len() - 1) % 3)?;
     let (mut triples, mut staged) = (Vec::new(), BTreeMap::<_, Staged>::new());
     for at in (1..ctx.args.len()).step_by(3) {
-        triples.push((
-            ctx.key(at),
-            Target::at(ctx, at + 1)?.path,
-            Document::parse(ctx.args.at(at + 2))?,
-        ));
+        // The paths are not kept, because their patterns may take much memory.
+        let name = Target::at(ctx, at + 1)?.path.last_name().map(<[u8]>::to_vec);
+        triples.push((ctx.key(at), name, Document::parse(ctx.args.at(at + 2))?));
     }
-    for (key, path, value) in &triples {
+    for ((key, name, value), at) in triples.iter().zip((2..).step_by(3)) {
+        let path = Target::at(ctx, at)?.path;
         let record = ctx.core.keyspace.lookup_write(ctx.client.db, key);
         let stored = record.as_deref().map(of_record).transpose()?;
-        staged.entry(key.bytes()).or_default().set(stored, path, value)?;
+        staged.entry(key.bytes()).or_default().set(stored, &path, name.as_deref(), value)?;
     }
     for (key, ..) in &triples {
         match staged.remove(key.bytes()) {
@@ -193,7 +195,13 @@ pub fn merge(ctx: &mut Context<'_>) -> Result<(), Error> {
             if !matches.is_empty() {
                 apply(Patch::new(value.root()).edits(matches)?, document)?;
             } else if !apply(
-                plan_set(document.root(), &path, value.root(), Condition::Always)?,
+                plan_set(
+                    document.root(),
+                    &path,
+                    path.last_name(),
+                    value.root(),
+                    Condition::Always,
+                )?,
                 document,
             )? {
                 ctx.client.reply.null();
