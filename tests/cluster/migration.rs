@@ -1,6 +1,7 @@
 //! Atomic slot migration over sockets. `src/simulator` has its failures.
 
 use crate::common::cluster::{Member, start_cluster};
+use crate::common::values::{edit_further_types, fill_further_types};
 use crate::common::{Client, wait_until};
 
 /// The slot of `{foo}`. Of two nodes, the second one owns it.
@@ -332,4 +333,15 @@ fn the_flush_of_an_unsharded_database_ends_only_the_move_of_its_slot() {
     wait_for_state(&source, "waiting-to-pause");
     flush("SELECT 1");
     wait_for_state(&source, "failed");
+}
+
+#[test]
+fn big_documents_and_bloom_filters_move() {
+    let [target, source] = pair(&[("proto-max-bulk-len", "1mb")]);
+    fill_further_types(&mut source.connect());
+    begin_and_hold(&source, &target);
+    edit_further_types(&mut source.connect());
+    let before = digest(&source);
+    finish(&source, &target);
+    assert_eq!(digest(&target), before);
 }

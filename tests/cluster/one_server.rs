@@ -66,6 +66,18 @@ fn a_cluster_looks_like_one_server() {
 }
 
 #[test]
+fn commands_for_several_documents_are_split() {
+    let [entry, _owner] = pair(&[]);
+    pipeline(
+        &mut plain(&entry),
+        &[
+            ("JSON.MSET a $ [1] b $ [2] a [0] 3", "OK"),
+            ("JSON.MGET a b none a [0]", r#"["3", "2", (nil), "3"]"#),
+        ],
+    );
+}
+
+#[test]
 fn replies_precede_the_end_of_a_connection() {
     let [entry, _owner] = pair(&[]);
     for (end, last) in [("", ""), ("QUIT\r\n", "+OK"), ("*x\r\n", "-ERR Protocol error")] {

@@ -139,3 +139,45 @@ pub fn waiter(node: &Node, control: &mut Client, nth: u64, line: &str) -> Client
 pub fn assert_reply(client: &mut Client, expected: &str) {
     assert_eq!(client.read().to_string(), expected);
 }
+
+/// Runs lines of the form `REQUEST => REPLY`. A reply that is one string has no quotes or escapes.
+/// Without an arrow, the request must only succeed.
+#[track_caller]
+pub fn converse(client: &mut Client, dialogue: &str) {
+    for line in dialogue.trim().lines().map(str::trim) {
+        let Some((request, expected)) = line.split_once(" => ") else {
+            assert!(!client.run(line).is_error(), "{line}");
+            continue;
+        };
+        let reply = client.run(request);
+        let shown =
+            if let super::Reply::Bulk(_) = reply { reply.text() } else { reply.to_string() };
+        assert_eq!(shown, expected, "{request}");
+    }
+}
+
+/// The first chunk of BF.SCANDUMP, with the numbers of a default filter in a file of Redis.
+pub const BLOOM_HEADER: &str = "\
+    010000000000000001000000050000000200000090000000000000008004000000000000\
+    01000000000000007b14ae47e17a743fe9862fb2350e264008000000640000000000000000";
+
+/// Makes a document and a Bloom filter that are too big for one command of a rewrite.
+pub fn fill_further_types(client: &mut Client) {
+    let member = |n| format!(r#""\"{n}":{},"#, if n % 99 == 0 { r#"{"x":null}"# } else { "0.1" });
+    let (members, text) = (String::from_iter((0..4000).map(member)), "é".repeat(300_000));
+    let list = "12345678901,".repeat(12_000);
+    let lines = format!(
+        r#"JSON.SET {{foo}}doc $ {{{members}"list":[{list}"{text}",null],"n":0}}
+           JSON.STRAPPEND {{foo}}doc list[-2] "{text}"
+           BF.RESERVE {{foo}}filter 0.01 9000 EXPANSION 74
+           BF.MADD {{foo}}filter{}"#,
+        String::from_iter((0..9100).map(|n| format!(" {n}")))
+    );
+    converse(client, &lines);
+}
+
+/// Changes the values of [`fill_further_types`]. Each call has an effect.
+pub fn edit_further_types(client: &mut Client) {
+    let n = client.run("JSON.NUMINCRBY {foo}doc n 1").text();
+    converse(client, &format!("JSON.ARRPOP {{foo}}doc list 500\nBF.ADD {{foo}}filter new{n}"));
+}

@@ -8,6 +8,7 @@ mod check_aof;
 mod check_rdb;
 mod damaged_files;
 mod fixtures;
+mod further_types;
 mod held_replies;
 mod killed;
 mod moving;

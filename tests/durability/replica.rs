@@ -680,11 +680,11 @@ fn an_unsupported_key_delays_the_replica_until_it_may_be_skipped() {
     for line in [
         "MULTI",
         "vadd points VALUES 1 1 a",
-        "JSON.SET document $ 1",
+        "TS.ADD series 1 1",
         // A primary with Redis 8 may leave the checksum out.
         "RESTORE a 0 \0\x01v\x0e\0\0\0\0\0\0\0\0\0",
         "EXEC",
-        "RENAME document kept",
+        "RENAME series kept",
         // The primary has found the keys that this node has skipped.
         "SET numbers 1 XX",
         "MSETEX 2 points 1 new 1 XX",

@@ -102,6 +102,8 @@ impl Contents {
             "zset" => "ZRANGE @ 0 -1 WITHSCORES",
             "hash" => "HGETALL @",
             "stream" => "XINFO STREAM @ FULL COUNT 0",
+            "ReJSON-RL" => "JSON.GET @",
+            "MBbloom--" => "DUMP @",
             _ => panic!("a new type: {kind}"),
         };
         let calls = [read, "PEXPIRETIME @"].map(|line| with_key(line, &place.key));

@@ -5,7 +5,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use redis_rust::testing::{Argument, ArgumentType, Command, Flags, Rng, arguments_of, checksum};
 
-use crate::common::values::from_hex;
+use crate::common::values::{BLOOM_HEADER, from_hex};
 use crate::values::{self, KINDS, Kind};
 
 /// The name of a command and its arguments.
@@ -50,6 +50,8 @@ pub struct Generator {
     disorder_percent: u64,
     /// The percentage of optional arguments that a call has.
     pub option_percent: u64,
+    /// The keys for commands that take any type.
+    pub kinds: &'static [Kind],
     syntaxes: BTreeMap<&'static str, &'static [Argument]>,
     payloads: Vec<Vec<u8>>,
     /// The payload of FUNCTION RESTORE.
@@ -79,6 +81,7 @@ impl Generator {
             rng: Rng::seeded(seed),
             disorder_percent,
             option_percent: 40,
+            kinds: KINDS,
             syntaxes: crate::commands().map(syntax).collect(),
             payloads: payloads.collect(),
             libraries: Vec::new(),
@@ -113,7 +116,7 @@ impl Generator {
 
     /// Returns the kind of keys that a command needs, or any kind.
     pub fn kind_for(&mut self, command: &Command) -> &'static Kind {
-        values::kind_of(command).unwrap_or_else(|| self.pick(KINDS))
+        values::kind_of(command).unwrap_or_else(|| self.pick(self.kinds))
     }
 
     /// # Panics
@@ -189,8 +192,11 @@ impl Generator {
                 call.push(self.keyword(plan));
             }
             ArgumentType::Key => {
-                let kind =
-                    if self.chance(10) { self.pick(KINDS) } else { self.kind_for(plan.command) };
+                let kind = if self.chance(10) {
+                    self.pick(self.kinds)
+                } else {
+                    self.kind_for(plan.command)
+                };
                 call.push(Vec::from(*self.pick(&kind.keys)));
             }
             _ => call.push(self.value(plan, argument)),
@@ -219,6 +225,7 @@ impl Generator {
             "<long>" => vec![b'x'; *self.pick(&[65, 300, 9000])],
             "<keyword>" => self.keyword(plan),
             "<broken-hll>" => BROKEN_HLL.to_vec(),
+            "<bloom-header>" => from_hex(BLOOM_HEADER),
             "<count>" => plan.count.to_string().into(),
             "<now-s>" => (now_ms() / 1000).to_string().into(),
             "<now-ms>" => (now_ms() + self.below(5) as i64).to_string().into(),

@@ -45,7 +45,22 @@ pub const KINDS: &[Kind] = &[
             "XREADGROUP GROUP g alice COUNT 2 STREAMS @ >",
         ],
     },
+    Kind {
+        group: Group::Extension("json"),
+        keys: ["doc", "doc2", "nx"],
+        fill: &[r#"JSON.SET @ $ {"a":[1,2.5,[true],"x"],"n":2,"o":{"a":[0.1],"s":"x","t":false}}"#],
+    },
+    Kind {
+        group: Group::Extension("bloom"),
+        keys: ["bf", "bf2", "items"],
+        fill: &["BF.INSERT @ CAPACITY 2 ITEMS a"],
+    },
 ];
+
+/// The kinds that servers without modules have, too.
+pub fn built_in_kinds() -> &'static [Kind] {
+    &KINDS[..KINDS.partition_point(|kind| !matches!(kind.group, Group::Extension(_)))]
+}
 
 /// Returns the kind of keys that a command works on. `None` if the command takes any key.
 pub fn kind_of(command: &Command) -> Option<&'static Kind> {
@@ -162,6 +177,14 @@ fn by_name(name: &str, kind: ArgumentType) -> Option<(&'static str, &'static str
         "id" | "stream-id" | "last-id" | "lastid" | "max-deleted-id" => {
             ("1-1 2 3 5 6 9-1", ID_EDGES)
         }
+        "path" => ("$ $..* $..a $.* .n o.s $.o.new $.a[-1] $..[?@>1]", ". $.a[::-2,0] $[ <long>"),
+        "json" => (r#"1 "y" [0.1,true] {"a":[3],"n":null,"o":{"t":true}}"#, "null 1e308 { <empty>"),
+        "factor" | "exponent" => ("2 0.5 -1", FLOAT_EDGES),
+        "item" => ("a b c d e f <now-ms>", TEXT_EDGES),
+        "error-rate" => ("0.01 0.2 1e-9", FLOAT_EDGES),
+        "capacity" | "expansion" => ("1 2 3", INTEGER_EDGES),
+        "iterator" => ("1 5 9", INTEGER_EDGES),
+        "chunk" => ("bits <bloom-header>", TEXT_EDGES),
         "pid" | "iid" => ("a a b", TEXT_EDGES),
         "idmp-duration" | "idmp-maxsize" => ("100 200 10000", "0 -1 86400 86401"),
         "threshold" => ("0 1 2 3 6 10", ID_EDGES),

@@ -20,7 +20,7 @@ fn info_has_the_fields_of_redis_in_their_order() {
         _ => line.to_owned(),
     };
     let is_fixed = |line: &&str| {
-        let per_name = ["cmdstat_", "errorstat_", "latency_percentiles_usec_"];
+        let per_name = ["cmdstat_", "errorstat_", "latency_percentiles_usec_", "module:"];
         !line.is_empty() && !per_name.iter().any(|prefix| line.starts_with(prefix))
     };
     let shown: Vec<String> = text.lines().filter(is_fixed).map(by_name).collect();
@@ -42,9 +42,9 @@ fn info_shows_the_requested_sections() {
     assert_eq!(titles("INFO"), titles("INFO default"));
     assert!(!titles("INFO").contains(&"Commandstats".to_owned()));
     assert_eq!(titles("INFO all"), titles("INFO everything default"));
-    assert_eq!(client.run_raw("INFO modules"), "$11\r\n# Modules\r\n\r\n");
+    assert_eq!(client.run_raw("INFO keyspace"), "$12\r\n# Keyspace\r\n\r\n");
     client.run("HELLO 3");
-    assert_eq!(client.run_raw("INFO modules"), "=15\r\ntxt:# Modules\r\n\r\n");
+    assert_eq!(client.run_raw("INFO keyspace"), "=16\r\ntxt:# Keyspace\r\n\r\n");
 }
 
 #[test]

@@ -26,7 +26,7 @@ use crate::common::{Client, Node, Reply, encode};
 use crate::contents::{Contents, DATABASES, copies, pipeline, without_present};
 use crate::generator::{Call, Generator, now_ms, refill, show, words};
 use crate::known_differences::{Aspect, Case};
-use crate::values::KINDS;
+use crate::values::{KINDS, built_in_kinds};
 
 /// Both sides start again with new data after at most this many calls.
 const CALLS_PER_EPISODE_MAX: usize = 20;
@@ -228,6 +228,7 @@ impl Comparison {
     fn new(peer: Peer, addresses: [SocketAddr; 2]) -> Comparison {
         let mut sides = addresses.map(|address| Side::connect(address, peer));
         let mut generator = Generator::new(crate::seeds(1).start, 8);
+        generator.kinds = built_in_kinds();
         let mut commands = Vec::new();
         for command in crate::commands().filter(|command| command.may_have_keys()) {
             let docs = sides[1].reader.call(&["COMMAND", "DOCS", command.full_name]);
