@@ -121,6 +121,8 @@ impl Bench {
 
     /// Reads, edits and empties the key `k`. Each byte of `edits` chooses a command, or none.
     pub fn use_value(&mut self, edits: &[u8]) {
+        // This limits the next layer of a Bloom filter.
+        self.core.config.proto_max_bulk_len = 1 << 20;
         let kind = self.line("TYPE k");
         let traffic = traffic::of(&kind).unwrap_or_else(|| panic!("{}", kind.escape_ascii()));
         for read in traffic.reads {

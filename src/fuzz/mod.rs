@@ -16,6 +16,7 @@ mod replies;
 mod requests;
 mod shared;
 mod traffic;
+mod types;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -68,6 +69,9 @@ targets! {
     lua::cjson from lua::cjson_seeds,
     lua::cmsgpack from lua::cmsgpack_seeds,
     lua::patterns from lua::pattern_seeds,
+    types::json_text from types::text_seeds,
+    types::json_paths from types::path_seeds,
+    types::bloom_chunks from types::chunk_seeds,
 }
 
 #[cfg(test)]

@@ -19,6 +19,8 @@ pub(super) fn of(kind: &[u8]) -> Option<&'static Traffic> {
         b"+hash\r\n" => Some(&HASH),
         b"+zset\r\n" => Some(&ZSET),
         b"+stream\r\n" => Some(&STREAM),
+        b"+ReJSON-RL\r\n" => Some(&JSON),
+        b"+MBbloom--\r\n" => Some(&BLOOM),
         _ => None,
     }
 }
@@ -188,12 +190,33 @@ const STREAM: Traffic = Traffic {
     removal: None,
 };
 
+const JSON: Traffic = Traffic {
+    reads: &["JSON.GET k INDENT x $..*", "JSON.RESP k", "MEMORY USAGE k", "DEBUG OBJECT k"],
+    edits: &[
+        "JSON.SET k $.new [0.5]",
+        "JSON.ARRAPPEND k $..* {}",
+        "JSON.ARRTRIM k $..* 1 -2",
+        "JSON.NUMMULTBY k $..* -3",
+        "JSON.MSET k $ {} k a 1",
+        "JSON.DEL k $..[0]",
+    ],
+    removal: None,
+};
+
+const BLOOM: Traffic = Traffic {
+    reads: &["BF.MEXISTS k a z", "BF.INFO k", "BF.DEBUG k", "BF.SCANDUMP k 2", "MEMORY USAGE k"],
+    edits: &["BF.ADD k new", "BF.MADD k 1 2 3 4 5 6 7", "BF.LOADCHUNK k 5 bits"],
+    removal: None,
+};
+
 /// Commands that create a value of each type and encoding. Bars separate the commands for one
 /// value.
 pub(super) const MAKERS: &[&str] = &[
     "SET k 7",
     "SET k abcabcabcabcabcabcabcabcabcabc",
     "PFADD k a b c d e",
+    "JSON.SET k $ [1,[0.1,2.5],{},null,true]",
+    "BF.INSERT k CAPACITY 2 ITEMS a b c",
     "RPUSH k a b c 1 -70000 12345678901",
     "CONFIG SET list-max-listpack-size 3|RPUSH k a b c d e f g h|\
      CONFIG SET list-max-listpack-size -2",
@@ -232,6 +255,8 @@ pub(super) const ODD_VALUES: &[&[u8]] = &[
 
 /// Values in old encodings. The node can read these encodings, but never writes them.
 pub(super) const OLD_ENCODINGS: &[&[u8]] = &[
+    b"\x07\x81E\xe2R8\xdf\x91,\0\x02\x20\x02\x01\x02\x40\x80\x05\x01a\x02\x40\x40\x02\x02\
+      \x02\x08\x02\x07\x02\x02\x05\x01x\0",
     b"\x01\x03\x01a\xc0\x05\x03xyz",
     b"\x0a\x11\x11\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xf2\xff",
     b"\x0e\x02\x11\x11\0\0\0\x0d\0\0\0\x02\0\0\x01a\x03\xf2\xff\

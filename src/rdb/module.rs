@@ -117,6 +117,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn pages_are_read_like_one_string() {
+        use string::Long;
+        let pages: &[&[u8]] = &[b"abc", b"def", b"g"];
+        for bytes in 1..9 {
+            let parts = pages.ranges(bytes).flat_map(|it| pages.part(it, &mut Vec::new()).to_vec());
+            assert_eq!(Vec::from_iter(parts), b"abcdefg");
+        }
+    }
+
+    #[test]
     fn every_kind_is_skipped() {
         let data = b"\x01\x05\x02\x40\xff\x03abcd\x04abcdefgh\x05\x03xyz\x05\xc0\x07\x06\0rest";
         let mut rest = &data[..];
