@@ -4,6 +4,7 @@ mod aof;
 mod big_values;
 mod cliffs;
 mod data;
+mod documents;
 mod floor;
 mod latency;
 mod loads;
@@ -23,6 +24,7 @@ fn main() -> std::process::ExitCode {
         overview::SUBCOMMAND,
         loads::SUBCOMMAND,
         memory::SUBCOMMAND,
+        documents::SUBCOMMAND,
         cliffs::SUBCOMMAND,
         big_values::SUBCOMMAND,
         latency::SUBCOMMAND,
