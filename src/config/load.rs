@@ -259,7 +259,7 @@ impl<'a> Loader<'a> {
             let files = list(&self.skipped_modules);
             self.note(
                 LogLevel::Warning,
-                format!("These modules are not loaded, and their commands are unknown: {files}"),
+                format!("Modules are not loaded: {files}. MODULE LIST shows the built-in ones"),
             );
         }
         self.notes

@@ -1,6 +1,6 @@
 //! The modules that come with Redis 8. Its image and its `redis-full.conf` always load them, so a
 //! line for such a module does not mean that anybody uses it. The node starts without them. A
-//! snapshot with a key of a module is still refused.
+//! snapshot with a key of a type that is not built in is still refused.
 //!
 //! Any other module stops the start, because it may guard the data, for example by checking logins.
 

@@ -7,6 +7,7 @@
 //! | [`moving`] | data from Redis and Valkey, and the way back |
 //! | [`containers`] | the image, its `redis-cli`, Compose, and a cluster in Kubernetes |
 //! | [`streams`] | idempotent XADD, released entries, deletion after all groups |
+//! | [`json`] | JSON documents, Bloom filters |
 //! | [`persistence`] | snapshots, the append-only file |
 //! | [`backup`] | one moment of all shards, restored into any shape |
 //! | [`replication`] | replicas, and their links |
@@ -39,6 +40,9 @@ pub mod containers {}
 
 #[doc = include_str!("streams.md")]
 pub mod streams {}
+
+#[doc = include_str!("json.md")]
+pub mod json {}
 
 #[doc = include_str!("persistence.md")]
 pub mod persistence {}
