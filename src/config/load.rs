@@ -259,7 +259,7 @@ impl<'a> Loader<'a> {
             let files = list(&self.skipped_modules);
             self.note(
                 LogLevel::Warning,
-                format!("Modules are not loaded: {files}. MODULE LIST shows the built-in ones"),
+                format!("MODULE LIST shows the built-in modules. These are not loaded: {files}"),
             );
         }
         self.notes

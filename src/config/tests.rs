@@ -153,7 +153,7 @@ fn the_modules_of_redis_8_are_skipped_and_their_lines_stay() {
     let notes = config.load_text(text.as_bytes()).unwrap();
     assert!(config.startup.load_modules.is_empty());
     assert!(notes[0].text.ends_with("no effect here: search-timeout"), "{notes:?}");
-    assert!(notes[1].text.ends_with("unknown: redisearch.so, rejson.so"), "{notes:?}");
+    assert!(notes[1].text.ends_with("not loaded: redisearch.so, rejson.so"), "{notes:?}");
     assert!(rewrite(text.as_bytes(), &config, &[]).starts_with(text.as_bytes()));
 }
 
