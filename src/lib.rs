@@ -72,6 +72,7 @@ mod rdb;
 mod replication;
 mod resp;
 mod scripting;
+mod search;
 mod sentinel;
 mod server;
 mod shard;

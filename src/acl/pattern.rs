@@ -25,8 +25,17 @@ impl Pattern {
         }
     }
 
-    pub(super) fn is_star(&self) -> bool {
-        self.prefix == Some(0)
+    /// Whether all names with this prefix match: the pattern ends with a star that covers the rest.
+    pub(super) fn covers(&self, prefix: &[u8]) -> bool {
+        match self.prefix {
+            Some(len) => prefix.starts_with(&self.text[..len]),
+            // A backslash or an open bracket could make the star a plain character.
+            None => {
+                let tail = self.text.rsplit(|&byte| byte == b']').next().unwrap_or_default();
+                let is_plain = !tail.contains(&b'[') && !self.text.contains(&b'\\');
+                is_plain && tail.ends_with(b"*") && self.matches(prefix)
+            }
+        }
     }
 }
 

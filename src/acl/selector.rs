@@ -193,7 +193,7 @@ impl Selector {
     }
 
     pub(super) fn allows_all(&self) -> bool {
-        self.allows_any_key(Access::all())
+        self.allows_prefix(b"", Access::all())
             && self.all_channels
             && self.commands.is_all()
             && self.databases == Databases::All
@@ -220,12 +220,13 @@ impl Selector {
         let fits = |known: &KeyPattern| known.access.contains(access) && known.pattern.matches(key);
         self.all_keys
             || self.keys.iter().any(fits)
-            || key.is_empty() && self.allows_any_key(Access::all())
+            || key.is_empty() && self.allows_prefix(b"", Access::all())
     }
 
-    /// Whether `access` to every key is allowed.
-    pub(super) fn allows_any_key(&self, access: Access) -> bool {
-        let fits = |known: &KeyPattern| known.access.contains(access) && known.pattern.is_star();
+    /// Whether `access` to every key with this prefix is allowed.
+    pub(super) fn allows_prefix(&self, prefix: &[u8], access: Access) -> bool {
+        let fits =
+            |known: &KeyPattern| known.access.contains(access) && known.pattern.covers(prefix);
         self.all_keys || self.keys.iter().any(fits)
     }
 
@@ -283,7 +284,7 @@ impl Selector {
     /// Returns the rules for keys. If all keys are allowed, other patterns are left out, because no
     /// pattern may follow `~*`.
     fn key_rules(&self) -> Vec<Vec<u8>> {
-        if self.allows_any_key(Access::all()) {
+        if self.allows_prefix(b"", Access::all()) {
             return vec![b"~*".to_vec()];
         }
         let rule = |known: &KeyPattern| {

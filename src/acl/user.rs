@@ -234,9 +234,9 @@ impl User {
         Err(denied)
     }
 
-    /// Whether a single selector allows both the request and `access` to all possible keys.
-    pub fn allows_with_any_key(&self, demand: &Demand<'_>, access: Access) -> bool {
-        let fits = |s: &Selector| s.check(demand).is_ok() && s.allows_any_key(access);
+    /// Whether a single selector allows both the request and `access` to all keys with a prefix.
+    pub fn allows_with_prefix(&self, demand: &Demand<'_>, prefix: &[u8], access: Access) -> bool {
+        let fits = |s: &Selector| s.check(demand).is_ok() && s.allows_prefix(prefix, access);
         self.selectors.iter().any(fits)
     }
 

@@ -78,6 +78,7 @@ use crate::io::worker::block_until;
 use crate::keyspace::Keyspace;
 use crate::log::{Follower, Log, ReplicationId};
 use crate::scripting::Scripts;
+use crate::search::Indexes;
 use crate::snapshot::{self, LoadOptions, Snapshots};
 
 /// The parts of the node that the append-only file uses.
@@ -86,6 +87,7 @@ pub struct Env<'a> {
     pub log: &'a mut Log,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
+    pub indexes: &'a mut Indexes,
     pub snapshots: &'a mut Snapshots,
     pub cluster: Option<&'a mut Cluster>,
     pub reclaimer: &'a Reclaimer,
@@ -101,9 +103,9 @@ pub struct Env<'a> {
 
 impl Env<'_> {
     fn for_snapshot(&mut self) -> (&mut Snapshots, snapshot::Env<'_>) {
-        let Env { config, keyspace, scripts, snapshots, cluster, log, now, .. } = self;
+        let Env { config, keyspace, scripts, indexes, snapshots, cluster, log, now, .. } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
-        (snapshots, snapshot::Env { config, keyspace, scripts, cluster, now: *now })
+        (snapshots, snapshot::Env { config, keyspace, scripts, indexes, cluster, now: *now })
     }
 
     fn sync_policy(&self) -> AppendFsync {

@@ -56,17 +56,22 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
             *value = &configured;
         }
     }
+    set_directives(ctx, &pairs)
+}
+
+/// Sets all directives or none, and replies.
+pub(super) fn set_directives(ctx: &mut Context<'_>, pairs: &[(&[u8], &[u8])]) -> Result<(), Error> {
     let caller = Caller { loading: ctx.core.is_loading_any(), local: ctx.client.is_local() };
     if sharing::is_wanted(ctx) {
-        return share(ctx, &pairs, caller);
+        return share(ctx, pairs, caller);
     }
-    let change = ctx.core.config.set_many(&pairs, caller).map_err(refusal)?;
+    let change = ctx.core.config.set_many(pairs, caller).map_err(refusal)?;
     if let Some(warning) = ctx.core.config.oom_score_adj_values.warning()
         && change.before().oom_score_adj_values != ctx.core.config.oom_score_adj_values
     {
         log::warn!("{warning}");
     }
-    let sets_password = sets_password(ctx.core, &pairs, &change);
+    let sets_password = sets_password(ctx.core, pairs, &change);
     if leaves_only_the_bus_open(ctx.core, sets_password) {
         change.undo(&mut ctx.core.config);
         return Err(refusal(SetError::refused(pairs[0].0, OPEN_BUS)));

@@ -40,6 +40,7 @@ pub mod replicaof;
 pub mod replication;
 mod scan;
 pub mod scripting;
+mod search;
 mod sentinel;
 pub mod server;
 mod set_algebra;
@@ -109,6 +110,7 @@ const BUILT_IN: &[&[Command]] = &[
     replicaof::COMMANDS,
     replication::COMMANDS,
     scripting::COMMANDS,
+    search::COMMANDS,
     server::COMMANDS,
     sets::COMMANDS,
     sort::COMMANDS,

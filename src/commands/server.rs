@@ -4,8 +4,8 @@ use crate::clients::client::ClientFlags;
 use crate::clients::client::{Awaited, Deadline};
 use crate::cluster::{AdminError, SlotKeys};
 use crate::core::ShutdownOptions;
+use crate::core::Task;
 use crate::core::info::Sections;
-use crate::core::{Core, Task};
 use crate::dispatch::declare::*;
 use crate::dispatch::{Context, one_server, scripts};
 use crate::keyspace::Free;
@@ -14,6 +14,7 @@ use crate::resp::Error;
 use crate::resp::cursor::parse_i64;
 
 use super::lolwut::lolwut;
+use super::search::flush_with_catalog;
 
 pub fn dbsize(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.int(ctx.core.keyspace.dbsize(ctx.client.db) as i64);
@@ -26,14 +27,13 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
     if waits_for_take(ctx, None)? {
         return Ok(());
     }
-    flush(ctx.core, None, free);
-    ctx.propagate_anyway();
-    let loads = ctx.core.is_loading();
-    if !loads && (ctx.core.snapshots.is_saving() || !ctx.core.config.save.is_empty()) {
-        ctx.core.tasks.push(Task::AllFlushed);
-    }
-    ctx.client.reply.ok();
-    Ok(())
+    flush_with_catalog(ctx, None, |ctx| {
+        flush(ctx, None, free);
+        let loads = ctx.core.is_loading();
+        if !loads && (ctx.core.snapshots.is_saving() || !ctx.core.config.save.is_empty()) {
+            ctx.core.tasks.push(Task::AllFlushed);
+        }
+    })
 }
 
 /// FLUSHDB [ASYNC | SYNC]
@@ -42,10 +42,8 @@ pub fn flushdb(ctx: &mut Context<'_>) -> Result<(), Error> {
     if waits_for_take(ctx, ctx.core.keyspace.sharding().slot_of_db(ctx.client.db))? {
         return Ok(());
     }
-    flush(ctx.core, Some(ctx.client.db), free);
-    ctx.propagate_anyway();
-    ctx.client.reply.ok();
-    Ok(())
+    let db = Some(ctx.client.db);
+    flush_with_catalog(ctx, db, |ctx| flush(ctx, db, free))
 }
 
 pub(super) fn parse_flush(ctx: &Context<'_>, first: usize) -> Result<Free, Error> {
@@ -81,9 +79,9 @@ pub(super) fn waits_for_take(ctx: &mut Context<'_>, only: Option<Slot>) -> Resul
     Ok(true)
 }
 
-fn flush(core: &mut Core, db: Option<usize>, free: Free) {
-    let removed = core.keyspace.flush(db, free);
-    core.keyspace.dirty += removed as u64;
+fn flush(ctx: &mut Context<'_>, db: Option<usize>, free: Free) {
+    ctx.core.keyspace.dirty += ctx.core.keyspace.flush(db, free) as u64;
+    ctx.propagate_anyway();
 }
 
 /// INFO [section ...]

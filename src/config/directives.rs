@@ -730,6 +730,19 @@ directives! {
     proto_max_bulk_len: usize = 512 << 20 =>
         row("proto-max-bulk-len", memory(BULK_BYTES_MAX_MIN as i128, LONG_MAX)).flags(Flags::DEBUG)
             .sharable();
+    /// The dialect of a search without the option DIALECT.
+    search_default_dialect: u32 = 1 =>
+        row("search-default-dialect", plain(1, 4)).hidden().sharable();
+    /// Milliseconds after which a search without the option TIMEOUT fails. 0 means no limit.
+    search_timeout_ms: u32 = 30_000 => row("search-timeout", plain(0, INT_MAX)).hidden().sharable();
+    /// The greatest offset plus count in the LIMIT of FT.SEARCH.
+    search_max_search_results: u32 = 1_000_000 =>
+        row("search-max-search-results", plain(0, INT_MAX)).hidden().sharable();
+    /// The bytes that all running searches and cursors may keep together.
+    search_max_query_memory: usize = 512 << 20 =>
+        row("search-max-query-memory", memory(MIB, LONG_MAX)).hidden().sharable();
+    /// Microseconds that a search may take in one turn of the event loop.
+    search_slice_us: u32 = 1000 => row("search-slice-us", plain(1, 100_000)).hidden();
     /// How often the cron tasks run each second, from 1 to 500.
     hz: u32 = 10 => row("hz", plain(0, INT_MAX)).apply(Apply::Hz);
     /// Whether the cron tasks run more often when there are many clients.

@@ -202,7 +202,7 @@ impl Core {
         self.with_autopilot(|it, cluster, env| it.cron(has_functions, cluster, env));
         let stats = &mut self.stats;
         if let Some(usage) = stats.slot_usage.as_mut().filter(|usage| !usage.is_complete()) {
-            usage.step(&self.keyspace, stats.commands_processed, clock::now_ms());
+            usage.step(&self.keyspace, &self.indexes, stats.commands_processed, clock::now_ms());
             stats.renew_triggers();
         }
         stats.key_watch.take_if(|watch| watch.is_over(clock::now_ms()));

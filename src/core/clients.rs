@@ -9,6 +9,7 @@ use crate::config::TlsAuthClientsUser;
 use crate::forward::{self, Forwarding};
 use crate::keyspace::Listeners;
 use crate::resp::Encoded;
+use crate::search::Parked;
 
 /// Borrows only the fields of an [`Env`], so that the caller may change the other fields.
 macro_rules! clients_env {
@@ -47,6 +48,9 @@ impl Core {
             now_ms: self.now.ms(),
         };
         step(&mut self.forwarding, &mut self.clients, &env);
+        for (client, replies) in self.forwarding.take_gathered() {
+            self.queries.park(client.0, Parked::Gathered(replies));
+        }
         for event in self.forwarding.take_events() {
             self.with_clients(|clients, env| clients.publish_fed(env, Encoded(&event)));
         }
@@ -131,18 +135,19 @@ impl Core {
         });
     }
 
-    /// Sends invalidation messages and keyspace events for keys that were changed, expired or
-    /// evicted. `running` is the client whose command runs or is being checked by the gates.
+    /// Gives the journal to the indexes, and sends invalidation messages and keyspace events.
+    /// `running` is the client whose command runs or is being checked by the gates.
     #[inline]
-    pub fn send_change_messages(&mut self, running: Option<&mut Client>) {
+    pub fn announce_changes(&mut self, running: Option<&mut Client>) {
         if self.keyspace.has_changes() || self.keyspace.has_events() {
-            self.send_change_messages_now(running);
+            self.announce_changes_now(running);
         }
     }
 
     #[cold]
-    fn send_change_messages_now(&mut self, running: Option<&mut Client>) {
+    fn announce_changes_now(&mut self, running: Option<&mut Client>) {
         let (changes, mut events) = (self.keyspace.take_changes(), self.keyspace.take_events());
+        self.indexes.follow(&changes, &self.keyspace);
         let pubsub = self.clients.pubsub();
         if pubsub.len(Kind::Channel) + pubsub.len(Kind::Pattern) == 0 && !self.clients.has_feeds() {
             events.clear();
@@ -160,7 +165,7 @@ impl Core {
     /// example after a full synchronization. Also sends the invalidation messages for prefixes.
     #[inline]
     pub fn send_messages_of_turn(&mut self) {
-        self.send_change_messages(None);
+        self.announce_changes(None);
         if self.clients.tracking().has_broadcasts() {
             self.with_clients(Clients::broadcast_invalidations);
         }

@@ -25,6 +25,7 @@ impl Core {
             copied,
             keyspace: &mut self.keyspace,
             scripts: &mut self.scripts,
+            indexes: &mut self.indexes,
             snapshots: &mut self.snapshots,
             log: &mut self.log,
             clients: &mut self.clients,

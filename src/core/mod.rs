@@ -44,6 +44,7 @@ use crate::migration::Migration;
 use crate::observe::Stats;
 use crate::replication::Replication;
 use crate::scripting::Scripts;
+use crate::search::{Indexes, Queries};
 use crate::snapshot::Snapshots;
 
 pub use crate::base::CommandId;
@@ -64,6 +65,7 @@ pub struct Core {
     // ---- data and its files
     pub keyspace: Keyspace,
     pub scripts: Scripts,
+    pub indexes: Indexes,
     pub snapshots: Snapshots,
     pub aof: Aof,
     pub durability: Durability,
@@ -76,6 +78,8 @@ pub struct Core {
 
     // ---- clients
     pub clients: Clients,
+    /// The searches that take several turns, and the cursors.
+    pub queries: Queries,
 
     // ---- other nodes
     pub replication: Replication,
@@ -176,6 +180,8 @@ impl Core {
             running: unit::RunningRequest::default(),
             laps: LapClock::default(),
             scripts,
+            indexes: Indexes::default(),
+            queries: Queries::default(),
             connector: Connector::default(),
             certificates: Certificates::default(),
             migration: Migration::default(),

@@ -10,9 +10,9 @@ use crate::snapshot::{Env, LoadOptions, Origin, Purpose, Snapshots};
 impl Core {
     /// Calls a method of [`Snapshots`] that needs an [`Env`].
     pub fn with_snapshots<R>(&mut self, call: impl FnOnce(&mut Snapshots, Env<'_>) -> R) -> R {
-        let Core { snapshots, config, keyspace, scripts, cluster, log, now, .. } = self;
+        let Core { snapshots, config, keyspace, scripts, indexes, cluster, log, now, .. } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
-        call(snapshots, Env { config, keyspace, scripts, cluster, now: *now })
+        call(snapshots, Env { config, keyspace, scripts, indexes, cluster, now: *now })
     }
 
     /// See [`Snapshots::start`].

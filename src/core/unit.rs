@@ -166,7 +166,7 @@ impl Core {
         if let Some(started_us) = started_us {
             self.latency_event(event, clock::monotonic_us().saturating_sub(started_us) / 1000);
         }
-        self.send_change_messages(waiting.as_deref_mut());
+        self.announce_changes(waiting.as_deref_mut());
         // Each deletion is independent, so MULTI and EXEC do not enclose them in the log.
         self.commit_effects(false);
         self.end_unit(waiting);

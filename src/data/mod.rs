@@ -14,3 +14,4 @@ pub mod shareable;
 pub mod sorted_index;
 pub mod stream;
 pub mod thin;
+pub mod vectors;

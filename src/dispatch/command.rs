@@ -112,6 +112,8 @@ bitflags! {
         const CHANGES_OTHER_KEYS = 1 << 34;
         /// Names the client for which a link acts (CLIENT FORWARD). Not shown by COMMAND INFO.
         const BEGINS_SECTION = 1 << 35;
+        /// A second run would skip rows (FT.CURSOR READ). Not shown by COMMAND INFO.
+        const MOVES_CURSOR = 1 << 39;
         /// On the standalone port, may change the shared items (`sharing/`). Not shown by COMMAND
         /// INFO.
         const SHARES = 1 << 40;

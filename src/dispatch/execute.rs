@@ -452,7 +452,7 @@ pub(super) fn run(
     if has_own_lookups {
         end_own_lookups(core, client, entry);
     }
-    core.send_change_messages(Some(client));
+    core.announce_changes(Some(client));
     if core.log.is_wanted() {
         let changed = core.keyspace.dirty != dirty_before;
         propagate::note(core, client, env.unit, entry, request, changed);

@@ -19,6 +19,9 @@ const TYPES: &[(&[&str], &str)] = &[
     (&["TS."], "TSDB-TYPE"),
 ];
 
+/// The beginnings of the internal commands with which Redis replicates definitions of indexes.
+const DEFINITIONS: [&[u8]; 3] = [b"FT._CREATE", b"FT._ALTER", b"FT._ALIAS"];
+
 /// Decides about an unknown command that has run on another server, in the database `db`. Returns
 /// whether this node continues without the command. The error names a key that must not be skipped.
 #[cold]
@@ -32,6 +35,11 @@ pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, Unsuppo
     };
     let found = match TYPES.iter().find(|(names, _)| names.iter().any(fits)) {
         Some((_, type_name)) => Unsupported::key(db as u64, first, *type_name),
+        None if DEFINITIONS.iter().any(|known| name.starts_with(known)) => {
+            let [name, index] = [&name[..], first].map(|it| it[..it.len().min(100)].escape_ascii());
+            log::warn!("Skipped {name} {index}. Indexes of Redis must be created again.");
+            return Ok(true);
+        }
         None if name.starts_with(b"FT.") => Unsupported::ModuleData("search".into()),
         None => return Ok(false),
     };

@@ -6,9 +6,9 @@
 use super::command::{Command, Flags};
 use super::context::CallEnv;
 use super::execute::Request;
-use super::one_server::check_scope;
+use super::one_server::{check_scope, is_forwarded};
 use super::registry::{Registered, Table};
-use super::{due_keys, group, keyspec, rights, saving, scripts};
+use super::{due_keys, group, keyspec, rights, saving, scripts, searching};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::clients::pause::PauseMode;
@@ -51,7 +51,7 @@ pub fn admit(
     if let Some(cluster) = core.cluster.as_deref()
         && !is_served_here(core, cluster, client.db, entry, request)
     {
-        if client.sees_one_server()
+        if is_forwarded(core, client, entry.command)
             && let Err(error) = check_scope(core, cluster, client, env, entry.command, args)
         {
             return redirect(core, client, actor, error);
@@ -103,7 +103,9 @@ pub fn admit(
     {
         return Ok(Admission::Postpone);
     }
-    if core.aof.is_behind() && may_replicate(core, client, entry, args) {
+    if core.aof.is_behind() && may_replicate(core, client, entry, args)
+        || core.indexes.is_behind() && searching::must_wait(core, client, request)
+    {
         return Ok(Admission::Postpone);
     }
     if in_transaction && !flags.contains(Flags::RUNS_IN_MULTI) {

@@ -50,7 +50,9 @@ pub(super) fn record(
         add_to_slot(core, unit.actor, entry, slot, SlotCost { output_bytes, ..cost });
     }
     if let Some(usage) = core.stats.slot_usage.as_mut().filter(|usage| usage.wants_samples()) {
-        usage.add_sample(first_key());
+        let written = if entry.command.flags.contains(Flags::DENYOOM) { first_key() } else { None };
+        let indexes = written.iter().flat_map(|(_, key)| core.indexes.of_key(client.db, key));
+        usage.add_sample(first_key(), indexes.map(|index| index.commands_per_write()).sum());
     }
     // The declared keys of a script get the cost of the whole script.
     if core.stats.hot_keys.as_deref().is_some_and(HotKeys::is_running)

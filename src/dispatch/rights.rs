@@ -184,7 +184,7 @@ pub fn denied(user: &User, dbs: Dbs, entry: &Registered, args: Args<'_>) -> Resu
 
 /// Whether a user may run a command and read every key.
 pub fn allows_any_key(user: &User, dbs: Dbs, entry: &Registered, args: Args<'_>) -> bool {
-    user.allows_with_any_key(&demand(dbs, entry, args), Access::READ)
+    user.allows_with_prefix(&demand(dbs, entry, args), b"", Access::READ)
 }
 
 /// Whether the user of a client may run a command.
@@ -251,15 +251,18 @@ fn refuse(
 }
 
 impl Context<'_> {
+    /// Whether the user may run the command, and has `access` to all keys with a prefix.
+    pub fn may_use_prefix(&self, prefix: &[u8], access: Access) -> bool {
+        let allows = |user: &User| {
+            let (dbs, entry) = (Dbs::of(self.core, self.client), self.table.by_id(self.command_id));
+            user.allows_with_prefix(&demand(dbs, entry, self.args), prefix, access)
+        };
+        self.client.is(ClientFlags::ALL_RIGHTS)
+            || self.core.acl.get(self.client.user).is_some_and(allows)
+    }
+
     /// Whether the user may run the command and read every key.
     pub fn may_read_any_key(&self) -> bool {
-        if self.client.is(ClientFlags::ALL_RIGHTS) {
-            return true;
-        }
-        let entry = self.table.by_id(self.command_id);
-        let user = self.core.acl.get(self.client.user);
-        user.is_some_and(|user| {
-            allows_any_key(user, Dbs::of(self.core, self.client), entry, self.args)
-        })
+        self.may_use_prefix(b"", Access::READ)
     }
 }

@@ -38,6 +38,8 @@ pub enum Join {
     Scan(Box<Scan>),
     /// A split transaction: for each command, the number of its parts and their join.
     Array(Vec<(usize, Join)>),
+    /// A search: its handler waits at the entry, and gets the replies.
+    Gather,
 }
 
 #[derive(Debug)]
@@ -64,6 +66,7 @@ impl Join {
     pub fn write(&self, replies: &[Encoded<'_>], rng: &mut Rng, out: &mut Reply) {
         let error = replies.iter().find(|reply| reply.error().is_some());
         match (self, error) {
+            (Join::Gather, _) => unreachable!("the round keeps these replies"),
             (Join::Info(text), _) => out.verbatim("txt", with_keyspace(text, replies).as_bytes()),
             (Join::Array(commands), _) => {
                 out.array(commands.len());

@@ -47,8 +47,8 @@ use self::sessions::{Sessions, Ticket};
 use self::wire::Tenure;
 use crate::acl::Acl;
 use crate::base::rng::Rng;
-use crate::clients::Client;
 use crate::clients::client::ClientFlags;
+use crate::clients::{Client, ClientId};
 use crate::cluster::{Cluster, NodeFlags, NodeIndex};
 use crate::config::Config;
 use crate::io::net::{Connector, Event};
@@ -87,6 +87,8 @@ pub struct Forwarding {
     draining: BTreeMap<usize, Ticket>,
     /// The tokens of clients that have got output, or are no longer blocked.
     served: Vec<usize>,
+    /// The results of rounds with [`Join::Gather`].
+    gathered: Vec<(ClientId, Vec<Vec<u8>>)>,
     table_version: u64,
     next_cron_ms: u64,
     next_warning_ms: u64,
@@ -113,6 +115,7 @@ impl Forwarding {
             refused: Vec::new(),
             draining: BTreeMap::new(),
             served: Vec::new(),
+            gathered: Vec::new(),
             table_version: 0,
             next_cron_ms: 0,
             next_warning_ms: 0,
@@ -144,9 +147,18 @@ impl Forwarding {
         self.links.on_event(link, event);
     }
 
-    /// Call this for each new client of the standalone port.
-    pub fn on_accepted(&mut self, local_ip: &str) {
-        self.links.own_ip = local_ip.into();
+    /// Takes the address at which a client has reached this node. Call this before the first round
+    /// of a client.
+    pub fn note_own_ip(&mut self, local_ip: &str) {
+        if *self.links.own_ip != *local_ip {
+            self.links.own_ip = local_ip.into();
+        }
+    }
+
+    /// Whether the steps of a turn may have work.
+    #[inline]
+    pub fn is_used(&self) -> bool {
+        !self.links.own_ip.is_empty()
     }
 
     #[inline]
@@ -245,6 +257,11 @@ impl Forwarding {
     #[inline]
     pub fn pop_served(&mut self) -> Option<usize> {
         self.served.pop()
+    }
+
+    /// Returns each client whose [`Join::Gather`] has ended, with the encoded replies of the shards.
+    pub fn take_gathered(&mut self) -> Vec<(ClientId, Vec<Vec<u8>>)> {
+        std::mem::take(&mut self.gathered)
     }
 
     /// Returns the keyspace events of other nodes, each as the push `[db, channel, message]`.

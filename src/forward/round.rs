@@ -126,6 +126,10 @@ pub struct Round {
     pub requests: Vec<u8>,
     /// The scripts that the requests name by their hashes.
     pub scripts: BTreeSet<Name>,
+    /// A search needs all slots, and its replies follow [`Client::search_protocol`].
+    pub is_search: bool,
+    /// The replies of a [`Join::Gather`] that has ended.
+    pub(super) gathered: Option<Vec<Vec<u8>>>,
     sends_scripts: bool,
     parts: Vec<Part>,
     /// The calls without a reply.
@@ -247,8 +251,8 @@ impl Round {
         let slots = |node| cluster.slots().owned_by(node).filter(|slots| !slots.is_empty());
         let owners = cluster.nodes().iter().filter_map(|(node, _)| Some((node, slots(node)?)));
         let owners: Vec<_> = owners.collect();
-        let lacks_slots =
-            cluster.settings.require_full_coverage && cluster.slots().assigned() < SLOTS;
+        let needs_all = self.is_search || cluster.settings.require_full_coverage;
+        let lacks_slots = needs_all && cluster.slots().assigned() < SLOTS;
         if lacks_slots || owners.is_empty() || !owners.iter().all(|it| is_reachable(cluster, it.0))
         {
             return false;
@@ -306,7 +310,7 @@ impl Round {
         Header {
             user: client.user_name(env.acl),
             db: client.db,
-            protocol: client.reply.protocol,
+            protocol: if self.is_search { client.search_protocol() } else { client.reply.protocol },
             address: &client.peer,
             options,
             slots: if let Target::Owner(_, digest) = first { Some(digest) } else { None },
@@ -519,6 +523,10 @@ impl Round {
             let mut take = parts.iter_mut().map(|part| std::mem::take(&mut part.reply));
             let reply = match &call.join {
                 Join::Whole => take.next().expect("a call has a part"),
+                Join::Gather => {
+                    self.gathered = Some(take.collect());
+                    Vec::new()
+                }
                 join => {
                     let replies: Vec<Vec<u8>> = take.collect();
                     let replies: Vec<_> = replies.iter().map(|it| Encoded(it)).collect();

@@ -111,12 +111,15 @@ impl Forwarding {
         let Some(session) = self.sessions.get(ticket) else { return };
         let client = client_of(clients, ticket);
         client.forwarded_bytes = session.round.heap_bytes();
-        if client.reply.output.pending() > UNREAD_BYTES_MAX {
-            self.draining.insert(ticket.token, ticket);
-            self.served.push(ticket.token);
-            return clients.set_blocked_at(ticket.token, Some(Blocked::Draining));
+        // The command of a search has its own wait.
+        if !client.is_searching() {
+            if client.reply.output.pending() > UNREAD_BYTES_MAX {
+                self.draining.insert(ticket.token, ticket);
+                self.served.push(ticket.token);
+                return clients.set_blocked_at(ticket.token, Some(Blocked::Draining));
+            }
+            clients.set_blocked_at(ticket.token, Some(Blocked::Forwarded));
         }
-        clients.set_blocked_at(ticket.token, Some(Blocked::Forwarded));
         clients.recount(env.config, ticket.token);
         let watch = if session.round.continues_watch { session.watch } else { None };
         let watcher = watch.and_then(|id| self.links.get(id)).map(|link| link.node);
@@ -310,6 +313,7 @@ impl Forwarding {
             Next::RetryLater => self.refused.push(ticket),
             Next::CloseClient => return self.close_client(ticket, clients),
             Next::Done | Next::WatchLost => {
+                let gathered = round.gathered.take();
                 round.clear();
                 client.forwarded_bytes = 0;
                 // The output may have grown beyond the limits.
@@ -317,7 +321,10 @@ impl Forwarding {
                 if next == Next::WatchLost || client.watched_slot.is_none() {
                     self.end_watch(ticket, env.now_ms);
                 }
-                clients.set_blocked_at(ticket.token, None);
+                match gathered {
+                    Some(replies) => self.gathered.push((ticket.id, replies)),
+                    None => clients.set_blocked_at(ticket.token, None),
+                }
             }
         }
         self.served.push(ticket.token);

@@ -14,6 +14,7 @@ mod lua;
 mod rdb;
 mod replies;
 mod requests;
+mod search;
 mod shared;
 mod traffic;
 mod types;
@@ -65,6 +66,7 @@ targets! {
     bus::cluster from bus::cluster_seeds,
     bus::nodes_conf from bus::file_seeds,
     shared::shared_items from shared::seeds,
+    search::search from search::seeds,
     certificates::certificates from Vec::new,
     lua::cjson from lua::cjson_seeds,
     lua::cmsgpack from lua::cmsgpack_seeds,

@@ -20,6 +20,7 @@ pub fn readiness(core: &Core) -> Response {
         cluster(core).map(|result| ("cluster", result)),
         shard(core).map(|result| ("shard", result)),
         missing_part(core).map(|words| ("copies", Err(words.into()))),
+        core.indexes.is_scanning().then(|| ("indexes", Err("searches wait for a scan".into()))),
         lacks_items(core).then(|| ("shared", Err("other nodes may have newer items".into()))),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
         disk_trouble(core).map(|words| ("disk", Err(words.into()))),

@@ -254,6 +254,12 @@ impl Db {
         self.cursor_of(Among::Visible(of), slot, next)
     }
 
+    /// Works like [`Db::scan_bucket`] for all keys, also in hidden slots.
+    pub(super) fn scan_stored_bucket(&self, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
+        let Some((slot, position)) = self.place_of(Among::Stored(None), cursor) else { return 0 };
+        self.cursor_of(Among::Stored(None), slot, self.scan_slot_bucket(slot, position, visit))
+    }
+
     /// Visits one bucket of the keys of a slot. Returns the next cursor in this slot, or 0.
     pub(super) fn scan_slot_bucket(
         &self,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::journal::{Cause, Change};
 use super::slot_table::TableKind;
 use super::{Free, Key, Keyspace, Slot, SlotSet};
+use crate::value::Record;
 
 /// One call of [`Keyspace::trim`] visits this many buckets.
 const TRIMMED_BUCKETS: usize = 16;
@@ -29,6 +30,11 @@ impl Keyspace {
     /// Returns the number of hidden keys in all databases.
     pub fn hidden_keys(&self) -> usize {
         self.dbs.iter().map(|db| db.counts(TableKind::Keys).hidden_total()).sum()
+    }
+
+    /// Works like [`Keyspace::scan`] for one bucket, but also visits hidden keys.
+    pub fn scan_stored(&self, db: usize, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
+        self.dbs[db].scan_stored_bucket(cursor, visit)
     }
 
     /// Removes some keys of a slot, from `cursor` on. Returns their names, and the cursor for the

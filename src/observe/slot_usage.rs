@@ -9,6 +9,7 @@ use crate::base::limits::SLOTS;
 use crate::io::budget::Slice;
 use crate::keyspace::{Keyspace, Slot, all_slots};
 use crate::planner::SlotUse;
+use crate::search::Indexes;
 
 /// The length of a slice in microseconds, if nobody waits and if somebody does.
 const SLICE_US: (u64, u64) = (1000, 5000);
@@ -66,8 +67,9 @@ pub struct SlotUsage {
     /// The bytes of the visited keys with an expiry.
     expiring_bytes: u64,
     biggest: Option<(Name, u64)>,
-    /// The first key of each command in the sample of this step, if the command has one.
-    samples: Vec<Option<(Slot, Name)>>,
+    /// The first key of each command in the sample of this step, if the command has one, and the
+    /// work of the indexes for this command, in commands.
+    samples: Vec<Option<(Slot, Name, u64)>>,
     /// The number of all commands at the last step.
     commands: u64,
     /// The length of the sampling, as soon as it has ended.
@@ -101,8 +103,8 @@ impl SlotUsage {
         self.sampled_ms.is_none() && self.samples.len() < SAMPLES_PER_STEP
     }
 
-    pub fn add_sample(&mut self, key: Option<(Slot, &[u8])>) {
-        self.samples.push(key.map(|(slot, key)| (slot, name(key))));
+    pub fn add_sample(&mut self, key: Option<(Slot, &[u8])>, indexing: u64) {
+        self.samples.push(key.map(|(slot, key)| (slot, name(key), indexing)));
     }
 
     pub fn is_complete(&self) -> bool {
@@ -110,11 +112,11 @@ impl SlotUsage {
     }
 
     /// Call this in each cron run.
-    pub fn step(&mut self, keyspace: &Keyspace, commands: u64, now_ms: u64) {
+    pub fn step(&mut self, keyspace: &Keyspace, indexes: &Indexes, commands: u64, now_ms: u64) {
         let all = commands.saturating_sub(std::mem::replace(&mut self.commands, commands));
         let weight = (all / self.samples.len().max(1) as u64).max(1);
-        for (slot, key) in self.samples.drain(..).flatten() {
-            self.sums[usize::from(slot.0)].commands += weight;
+        for (slot, key, indexing) in self.samples.drain(..).flatten() {
+            self.sums[usize::from(slot.0)].commands += weight * (1 + indexing);
             *self.commands_by_key.entry(key).or_default() += weight;
         }
         let elapsed_ms = now_ms - self.began_ms;
@@ -127,12 +129,17 @@ impl SlotUsage {
         while let Some(position) = self.position
             && !slice.is_over()
         {
-            self.position = self.walk(keyspace, position);
+            self.position = self.walk(keyspace, indexes, position);
         }
     }
 
     /// Visits some keys of one slot.
-    fn walk(&mut self, keyspace: &Keyspace, mut at: Position) -> Option<Position> {
+    fn walk(
+        &mut self,
+        keyspace: &Keyspace,
+        indexes: &Indexes,
+        mut at: Position,
+    ) -> Option<Position> {
         let (db, slot) = (at.db, Slot(at.slot));
         let all = keyspace.total_keys().max(1);
         let share = keyspace.count_in_slot(db, slot) as u64 * self.visits_max / all;
@@ -140,7 +147,8 @@ impl SlotUsage {
         let count = KEYS_PER_CHECK.min(wanted.saturating_sub(at.visits) as usize);
         let sum = &mut self.sums[usize::from(at.slot)];
         let next = keyspace.scan_slots(db, (slot, at.cursor), slot, count, |record| {
-            let bytes = record.total_bytes() as u64;
+            let indexed = indexes.of_key(db, record.key()).map(|it| it.bytes_for(record.key()));
+            let bytes = (record.total_bytes() + indexed.sum::<usize>()) as u64;
             (sum.keys, sum.bytes, at.visits) = (sum.keys + 1, sum.bytes + bytes, at.visits + 1);
             sum.biggest_bytes = sum.biggest_bytes.max(bytes);
             self.expiring_bytes += if record.has_expire() { bytes } else { 0 };
@@ -235,7 +243,7 @@ mod tests {
         }
         let mut usage = SlotUsage { visits_max: 400, ..SlotUsage::begin(0, 0) };
         while !usage.is_complete() {
-            usage.step(&keyspace, 0, SAMPLING_MS);
+            usage.step(&keyspace, &Indexes::default(), 0, SAMPLING_MS);
         }
         assert!(usage.total(|sum| sum.keys) < 500);
         let exact =

@@ -17,6 +17,7 @@ use crate::keyspace::{Databases, Free};
 use crate::log::{History, Position};
 use crate::rdb::reader::HEADER_BYTES;
 use crate::scripting::Scripts;
+use crate::search::Indexes;
 use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, Survey, announced_keys};
 
 pub(super) struct FullSync {
@@ -47,16 +48,18 @@ enum Step {
     },
 }
 
-/// The keys and functions that are not in the node.
+/// The keys, functions and indexes that are not in the node.
 struct DataSet {
     databases: Databases,
     scripts: Scripts,
+    indexes: Indexes,
 }
 
 impl DataSet {
     fn exchange(&mut self, env: &mut Env<'_>) {
         env.keyspace.exchange(&mut self.databases);
         std::mem::swap(env.scripts, &mut self.scripts);
+        std::mem::swap(env.indexes, &mut self.indexes);
     }
 }
 
@@ -324,6 +327,7 @@ impl Replication {
                 Box::new(DataSet {
                     databases: env.keyspace.new_databases(),
                     scripts: Scripts::new(env.scripts.version()),
+                    indexes: Indexes::default(),
                 })
             });
             sync.step = Step::Loads { loader, new_data };
@@ -384,10 +388,11 @@ impl Replication {
                 strerror(&error)
             ),
         }
-        if let Some(DataSet { databases, scripts }) = new_data.map(|data| *data) {
+        if let Some(DataSet { databases, scripts, indexes }) = new_data.map(|data| *data) {
             log::info!("MASTER <-> REPLICA sync: Swapping active DB with loaded DB");
             env.keyspace.replace_all(databases);
             env.scripts.replace_libraries(scripts);
+            env.indexes.replace(indexes);
             log::info!("MASTER <-> REPLICA sync: Discarding old DB in background");
         }
         env.end_load();

@@ -83,6 +83,7 @@ use crate::keyspace::Keyspace;
 use crate::log::{Follower, History, Log, Position};
 use crate::observe::stats::Stats;
 use crate::scripting::Scripts;
+use crate::search::Indexes;
 use crate::snapshot::{self, Origin, Snapshots};
 
 /// The parts of the node that replication uses.
@@ -92,6 +93,7 @@ pub struct Env<'a> {
     pub log: &'a mut Log,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
+    pub indexes: &'a mut Indexes,
     pub snapshots: &'a mut Snapshots,
     pub cluster: Option<&'a mut Cluster>,
     pub stats: &'a mut Stats,
@@ -122,9 +124,9 @@ impl Env<'_> {
         &mut self,
         call: impl FnOnce(&mut Snapshots, snapshot::Env<'_>) -> R,
     ) -> R {
-        let Env { snapshots, config, keyspace, scripts, cluster, log, now, .. } = self;
+        let Env { snapshots, config, keyspace, scripts, indexes, cluster, log, now, .. } = self;
         let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
-        call(snapshots, snapshot::Env { config, keyspace, scripts, cluster, now: *now })
+        call(snapshots, snapshot::Env { config, keyspace, scripts, indexes, cluster, now: *now })
     }
 
     fn end_load(&mut self) {

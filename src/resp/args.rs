@@ -161,6 +161,11 @@ impl<'a> Args<'a> {
         Args::with_blobs(self.buffer, &self.spans[first..], self.blobs)
     }
 
+    /// Returns the first `count` arguments as a separate request.
+    pub fn take(&self, count: usize) -> Args<'a> {
+        Args::with_blobs(self.buffer, &self.spans[..count], self.blobs)
+    }
+
     pub fn iter_from(
         &self,
         first: usize,

@@ -15,6 +15,10 @@ impl Allowance {
         self.0 = self.0.saturating_sub(units);
     }
 
+    pub fn add(&mut self, units: usize) {
+        self.0 = self.0.saturating_add(units);
+    }
+
     /// A call that begins with at least one unit must make progress.
     #[inline]
     pub fn is_spent(&self) -> bool {

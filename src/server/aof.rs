@@ -35,6 +35,7 @@ impl EventLoop {
             log: &mut core.log,
             keyspace: &mut core.keyspace,
             scripts: &mut core.scripts,
+            indexes: &mut core.indexes,
             snapshots: &mut core.snapshots,
             cluster: core.cluster.as_deref_mut(),
             reclaimer: &core.reclaimer,

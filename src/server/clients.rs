@@ -202,7 +202,7 @@ impl EventLoop {
             if let Some(client) = core.clients.get_mut(token) {
                 client.flags |= port;
                 if port == ClientFlags::STANDALONE {
-                    core.forwarding.on_accepted(asker(client).local_ip);
+                    core.forwarding.note_own_ip(asker(client).local_ip);
                 }
             }
             self.charge_preauth(core, token);
@@ -262,6 +262,7 @@ impl EventLoop {
         }
         if let Some(client) = client {
             core.forwarding.forget(&client);
+            core.queries.forget(client.id.0);
             core.replication.forget_client(client.id, core.now.ms());
             if client.is(ClientFlags::PRIMARY) {
                 self.replicate(core, |it, env| it.on_primary_closed(client.id, env));

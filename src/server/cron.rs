@@ -151,6 +151,7 @@ impl EventLoop {
         self.clients_cron(core);
         core.expire_cycle();
         core.expire_idempotent_ids();
+        core.queries.expire_cursors(&core.indexes, core.now.ms());
         core.limit_tracking(None);
         core.clients.free_retired_tracking();
         core.scripts.note_figures();

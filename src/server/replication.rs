@@ -27,6 +27,7 @@ impl EventLoop {
             log: &mut core.log,
             keyspace: &mut core.keyspace,
             scripts: &mut core.scripts,
+            indexes: &mut core.indexes,
             snapshots: &mut core.snapshots,
             cluster: core.cluster.as_deref_mut(),
             stats: &mut core.stats,
@@ -132,7 +133,8 @@ impl EventLoop {
     }
 
     fn unblock_all(&mut self, core: &mut Core) {
-        let waiting = core.clients.in_order(None).filter(|client| !client.awaits_view());
+        let waiting =
+            core.clients.in_order(None).filter(|it| !(it.awaits_view() || it.is_searching()));
         let waiting = waiting.filter(|client| matches!(client.blocked, Some(Blocked::Waits(_))));
         let error = Error::Custom(
             "UNBLOCKED force unblock from blocking operation, instance state changed (master -> \

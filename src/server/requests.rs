@@ -114,6 +114,7 @@ impl EventLoop {
             match client.blocked {
                 _ if !connection.socket.is_peer_closed() => {}
                 None | Some(Blocked::Forwarded) => core.forwarding.on_peer_closed(client),
+                Some(_) if client.is_searching() => {}
                 Some(_) => self.close(core, token),
             }
             return;
@@ -530,7 +531,7 @@ impl EventLoop {
         core: &mut Core,
         step: fn(&mut Forwarding, &mut Clients, &forward::Env<'_>),
     ) {
-        if !core.ports.has_standalone() {
+        if !core.forwarding.is_used() {
             return;
         }
         core.forward(step);

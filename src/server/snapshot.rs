@@ -201,6 +201,8 @@ fn load_again(core: &mut Core, how: Reload) -> io::Result<()> {
     if !how.noflush {
         core.with_snapshots(|_, data| data.clear(Free::Now));
     }
+    // The journal does not list the keys of a file.
+    core.indexes.scan_again();
     let options = LoadOptions { replaces: how.merge, ..core.load_options() };
     let slice = core.with_snapshots(|snapshots, env| snapshots.reload(options, env))?;
     on_file_slice(core, slice);

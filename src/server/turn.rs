@@ -15,7 +15,7 @@ use super::{EventLoop, shutdown};
 use crate::base::alloc;
 use crate::clients::Client;
 use crate::core::{Core, Lifecycle, Now};
-use crate::dispatch::{self, blocked, sharing};
+use crate::dispatch::{self, blocked, searching, sharing};
 use crate::forward::Forwarding;
 use crate::io::clock::{self, CycleClock};
 use crate::io::net::{Event, Source};
@@ -71,6 +71,7 @@ impl EventLoop {
         self.unless_busy(core, |_, core| core.trim_slots());
         // These steps may change keys, wake commands and write replies.
         self.unless_busy(core, Self::answer_blocked);
+        self.unless_busy(core, Self::poll_search);
         self.unless_busy(core, Self::poll_readiness);
         self.unless_busy(core, Self::poll_snapshot);
         self.unless_busy(core, |_, core| core.expire_between_turns());
@@ -145,6 +146,7 @@ impl EventLoop {
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
         // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.
         let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };
+        let timeout = timeout.min(searching::wait(core));
         timeout.min(self.http.wait()).min(core.memory.defrag().wait()).min(shutdown::wait(core))
     }
 
@@ -243,6 +245,12 @@ impl EventLoop {
         }
         if core.replication.has_ack_waiters() {
             blocked::serve_acks(core, self.table);
+        }
+    }
+
+    fn poll_search(&mut self, core: &mut Core) {
+        if searching::poll(core, self.table) {
+            self.resume_postponed(core);
         }
     }
 

@@ -34,6 +34,7 @@ mod platform;
 mod power_loss;
 mod random;
 mod scenarios;
+mod searches;
 mod server_log;
 mod service;
 mod tasks;

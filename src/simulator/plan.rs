@@ -36,6 +36,7 @@ const CHOICES: &[(&str, &[&str])] = &[
     ("set-max-listpack-entries", &["1", "128"]),
     ("zset-max-listpack-entries", &["1", "128"]),
     ("snapshot-limits-divisor", &["16384", "16384", "1024", "1"]),
+    ("search-slice-us", &["1", "10", "1000"]),
     ("lazyfree-lazy-server-del", &["yes", "no"]),
     ("cluster-slot-migration-max-bandwidth", &["0", "0", "10kb"]),
     ("cluster-slot-migration-handoff-max-lag-bytes", &["200", "1mb"]),

@@ -15,6 +15,7 @@ use super::faults::{Fault, Faults};
 use super::history::{Anomaly, Finding, Outcome};
 use super::plan::{Plan, Topology, pick};
 use super::platform::Platform;
+use super::searches::Searches;
 use super::watch::Watch;
 use super::workload::{Client, History};
 use super::{Nodes, Simulation, for_each_seed, healing, ms, service, sleep, spawn};
@@ -141,6 +142,15 @@ impl Run {
             let mut sentinels = Vec::from_iter(0..self.nodes.count());
             sentinels.rotate_left(self.rng.below(self.nodes.count() as u64) as usize);
             self.applications = Some(Applications::start(sentinels, self.plan.timeout));
+        }
+        if self.rng.below(3) > 0 {
+            let db = usize::from(has_cluster && self.rng.below(3) == 0);
+            let clients = [3, 4].map(|number| {
+                let client = self.client(CLIENTS + number).in_db(db);
+                if has_cluster { client.plain() } else { client }
+            });
+            let (nodes, watch) = (self.nodes.clone(), Rc::clone(&self.watch));
+            spawn(Searches::new(nodes, watch, self.new_rng(), end, pause).run(clients));
         }
         if !self.plan.topology.has_quorum() {
             return;

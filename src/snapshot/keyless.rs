@@ -5,6 +5,7 @@ use crate::keyspace::Free;
 use crate::rdb::reader::Item;
 use crate::rdb::writer::Extras;
 use crate::scripting::Scripts;
+use crate::search::{Indexes, saving};
 
 pub(super) trait Keyless {
     fn is_empty(&self) -> bool;
@@ -19,8 +20,8 @@ pub(super) trait Keyless {
 }
 
 impl Env<'_> {
-    pub(super) fn keyless(&mut self) -> [&mut dyn Keyless; 1] {
-        [self.scripts]
+    pub(super) fn keyless(&mut self) -> [&mut dyn Keyless; 2] {
+        [self.scripts, self.indexes]
     }
 
     /// Whether a snapshot would contain anything.
@@ -54,5 +55,27 @@ impl Keyless for Scripts {
 
     fn clear(&mut self) {
         self.flush_libraries();
+    }
+}
+
+/// The definitions of indexes, and their graphs.
+impl Keyless for Indexes {
+    fn is_empty(&self) -> bool {
+        self.catalog().is_empty()
+    }
+
+    fn save(&self, contents: Contents, extras: &mut Extras) {
+        if contents.keys {
+            saving::save(self, extras);
+        }
+    }
+
+    fn load(&mut self, item: &Item<'_>, _: bool) -> Result<(), LoadError> {
+        let Item::Aux { name, value } = item else { return Ok(()) };
+        saving::load(self, name, value).map_err(|error| LoadError::Index(error.to_string()))
+    }
+
+    fn clear(&mut self) {
+        self.replace(Indexes::default());
     }
 }

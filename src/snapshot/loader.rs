@@ -68,6 +68,8 @@ pub enum LoadError {
     Unsharded(usize),
     /// A function library cannot be loaded, for this reason.
     Function(String),
+    /// The same for the definition of an index.
+    Index(String),
     /// The snapshot has data that must not be skipped (`skip-unsupported-keys`).
     Unsupported(Unsupported),
     Duplicate {
@@ -91,6 +93,7 @@ impl fmt::Display for LoadError {
                  above {db}"
             ),
             LoadError::Function(words) => write!(f, "Failed creating the library: {words}"),
+            LoadError::Index(words) => write!(f, "Failed creating an index: {words}"),
             LoadError::Unsupported(found) => f.write_str(&found.refusal()),
             LoadError::Duplicate { key, db } => {
                 let key = repr(redact::for_log(&key[..key.len().min(128)]));
@@ -273,6 +276,11 @@ impl<R: Read> Loader<R> {
         let item = self.reader.next_item();
         if let Ok(item @ (Item::Aux { .. } | Item::Function(_))) = &item {
             env.keyless().into_iter().try_for_each(|data| data.load(item, replaces))?;
+            if let Some(db) = env.indexes.catalog().last_db()
+                && db >= env.keyspace.databases()
+            {
+                return Err(LoadError::Database { databases: env.keyspace.databases() });
+            }
         }
         match item {
             Ok(Item::Key(entry)) => {

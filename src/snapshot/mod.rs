@@ -64,6 +64,7 @@ use crate::keyspace::{Keyspace, SlotSet};
 use crate::log::Position;
 use crate::rdb::Dialect;
 use crate::scripting::Scripts;
+use crate::search::Indexes;
 
 /// The delay between a failed snapshot and the next automatic one (Redis:
 /// CONFIG_BGSAVE_RETRY_DELAY).
@@ -76,6 +77,7 @@ pub struct Env<'a> {
     pub config: &'a Config,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
+    pub indexes: &'a mut Indexes,
     /// The cluster, and the offset at which the log ends.
     pub cluster: Option<(&'a Cluster, u64)>,
     pub now: Now,
@@ -566,8 +568,8 @@ impl Snapshots {
             Some(_) => Paths::of_last_rdb_file(env.config),
             None => self.next_rdb_paths(env.config),
         };
-        let Env { config, keyspace, scripts, cluster, now } = env;
-        let env = Env { config, keyspace, scripts, cluster, now };
+        let Env { config, keyspace, scripts, indexes, cluster, now } = env;
+        let env = Env { config, keyspace, scripts, indexes, cluster, now };
         let written = self.write_now(Purpose::Save, paths, origin, stop, env);
         let written = written.inspect_err(|error| log::warn!("Can't save: {}", strerror(error)));
         let is_saved = matches!(written, Ok(Ended { outcome: Outcome::Complete { .. }, .. }));
@@ -595,7 +597,7 @@ impl Snapshots {
         paths: Paths,
         origin: Option<Origin>,
         stop: Option<&AtomicBool>,
-        Env { config, keyspace, scripts, cluster, now }: Env<'_>,
+        Env { config, keyspace, scripts, indexes, cluster, now }: Env<'_>,
     ) -> io::Result<Ended> {
         // The keyspace has one walk at a time, and a new walk would cancel the running one.
         match self.purpose() {
@@ -609,7 +611,7 @@ impl Snapshots {
             Some(Purpose::Save | Purpose::ReplicaFile(_)) => _ = self.cancel(keyspace),
             Some(Purpose::ReplicaStream(..) | Purpose::Slots) | None => {}
         }
-        let env = Env { config, keyspace, scripts, cluster, now };
+        let env = Env { config, keyspace, scripts, indexes, cluster, now };
         let mut job = Job::start(purpose, paths, Extent::All(origin), None, env)?;
         job.wait(keyspace, stop);
         Ok(job.finish(keyspace))
@@ -636,6 +638,7 @@ mod tests {
         pub config: Config,
         pub keyspace: Keyspace,
         pub scripts: Scripts,
+        pub indexes: Indexes,
         pub now: Now,
         dir: tempfile::TempDir,
     }
@@ -649,6 +652,7 @@ mod tests {
                 snapshots: Snapshots::new(Now::at(now_ms * 1000)),
                 config: config.dir(dir.path()).unwrap(),
                 keyspace,
+                indexes: Indexes::default(),
                 scripts: Scripts::new(Version([7, 2, 6])),
                 now: Now::at(now_ms * 1000),
                 dir,
@@ -656,8 +660,8 @@ mod tests {
         }
 
         pub fn split(&mut self) -> (&mut Snapshots, Env<'_>) {
-            let Bench { snapshots, config, keyspace, scripts, now, .. } = self;
-            (snapshots, Env { config, keyspace, scripts, cluster: None, now: *now })
+            let Bench { snapshots, config, keyspace, scripts, indexes, now, .. } = self;
+            (snapshots, Env { config, keyspace, scripts, indexes, cluster: None, now: *now })
         }
 
         fn start(&mut self, purpose: Purpose) {

@@ -1,6 +1,6 @@
 //! `--cluster restore`. The data travels as ordinary commands, so the target may have any shape.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use super::connection::Connection;
@@ -12,6 +12,9 @@ use crate::io::clock;
 use crate::keyspace::{Sharding, SlotSet};
 use crate::log::write_select;
 use crate::rdb::{Output, commands};
+use crate::resp::OwnedArgs;
+use crate::search::catalog;
+use crate::search::index::Layout;
 use crate::value::ValueRef;
 use crate::value::record::{Record, View};
 
@@ -34,6 +37,10 @@ fn check(options: &Options, paths: &[PathBuf]) -> Result<(Backup, Connection)> {
     for db in &backup.databases {
         let selected = target.ask(&format!("SELECT {db}"));
         selected.map_err(|error| error.with(&format!("The backup has keys in database {db}.")))?;
+        let has_definitions = backup.definitions.keys().any(|name| name.db as u64 == *db);
+        if has_definitions && !target.ask("FT._LIST")?.items().is_empty() {
+            return Err(target.fatal(format_args!("The target has indexes in database {db}")));
+        }
     }
     Ok((backup, target))
 }
@@ -57,6 +64,8 @@ struct Backup {
     paths: Vec<PathBuf>,
     items: Vec<Item>,
     libraries: Vec<Vec<u8>>,
+    /// The commands that create each index, alias and dictionary.
+    definitions: BTreeMap<catalog::Name, Vec<OwnedArgs>>,
     databases: BTreeSet<u64>,
 }
 
@@ -67,13 +76,18 @@ impl Backup {
             files => (files.to_vec(), Vec::new()),
         };
         let (mut libraries, mut databases) = (Vec::new(), BTreeSet::new());
-        let mut occupied = SlotSet::default();
+        let (mut occupied, mut definitions) = (SlotSet::default(), BTreeMap::new());
         for path in &paths {
             let earlier = occupied.clone();
             snapshot::read(path, &mut |content| {
                 match content {
                     Content::Library(code) if libraries.iter().any(|it| it == code) => {}
                     Content::Library(code) => libraries.push(code.to_vec()),
+                    Content::Definition(name, text) => {
+                        let commands = Layout::of_entry(&name, text).and(name.commands(text));
+                        databases.insert(name.db as u64);
+                        definitions.insert(name, commands.map_err(at(path))?);
+                    }
                     // The commands for two copies of a key would mix their elements.
                     Content::Key { slot, .. } if earlier.contains(slot) => {
                         return Err(at(path)(format!("Two files have keys of slot {}", slot.0)));
@@ -86,7 +100,7 @@ impl Backup {
                 Ok(())
             })?;
         }
-        Ok(Backup { paths, items, libraries, databases })
+        Ok(Backup { paths, items, libraries, definitions, databases })
     }
 
     /// The names and the values.
@@ -103,6 +117,7 @@ impl Backup {
         for code in self.libraries.iter().map(Vec::as_slice).chain(shared) {
             target.call(&[b"FUNCTION", b"LOAD", b"REPLACE", code])?;
         }
+        self.write_definitions(target)?;
         let tally = self.write_keys(target)?;
         self.check_count(target, &tally)?;
         let (keys, expired, libraries) = (tally.outliving(0), tally.expired, self.libraries.len());
@@ -119,6 +134,17 @@ impl Backup {
             report += "\nThe shared users were left out. See --cluster-users.";
         }
         Ok(report)
+    }
+
+    /// They precede the keys, because an index may have SKIPINITIALSCAN.
+    fn write_definitions(&self, target: &mut Connection) -> Result<()> {
+        for (name, commands) in &self.definitions {
+            target.ask(&format!("SELECT {}", name.db))?;
+            for command in commands {
+                target.call(&Vec::from_iter(command.args().iter_from(0)))?;
+            }
+        }
+        Ok(())
     }
 
     fn write_keys(&self, target: &mut Connection) -> Result<Tally> {

@@ -11,10 +11,17 @@ use crate::keyspace::{Sharding, Slot, SlotSet, all_slots};
 use crate::rdb::reader::{Entry, Item, Reader};
 use crate::rdb::writer::sharding_in;
 use crate::rdb::{ReadLimits, Unsupported, module_name};
+use crate::search::{catalog, saving};
 
 pub(super) enum Content<'a> {
     Library(&'a [u8]),
-    Key { db: u64, slot: Slot, entry: Entry<'a> },
+    /// An entry of the catalog of indexes, with its text.
+    Definition(catalog::Name, &'a [u8]),
+    Key {
+        db: u64,
+        slot: Slot,
+        entry: Entry<'a>,
+    },
 }
 
 /// What a file says before its data.
@@ -78,7 +85,12 @@ pub(super) fn read(path: &Path, visit: &mut dyn FnMut(Content<'_>) -> Result<()>
             }
             Ok(Item::Function(code)) => visit(Content::Library(code))?,
             Ok(Item::Database(number)) => db = number,
-            Ok(Item::Aux { .. } | Item::Hint { .. } | Item::EmptyKey(_)) => {}
+            Ok(Item::Aux { name, value }) => {
+                if let Some((name, text)) = saving::entry_in(name, value) {
+                    visit(Content::Definition(name, text))?;
+                }
+            }
+            Ok(Item::Hint { .. } | Item::EmptyKey(_)) => {}
             Ok(Item::UnsupportedKey { key, type_name, .. }) => {
                 break Unsupported::key(db, key, type_name);
             }

@@ -187,6 +187,7 @@ fn mode_of(client: &Client, command: &Command) -> Mode {
         Some(open) => Mode::Transaction(open.queue.iter().len()),
         None if command.policy == Policy::Watch => Mode::Watch,
         None if command.flags.contains(Flags::BLOCKING) => Mode::Blocking,
+        None if matches!(command.policy, Policy::Query | Policy::Definition) => Mode::Slow,
         None if command.flags.contains(Flags::SHARES) => Mode::Slow,
         // A shared link may be the one that runs the busy script.
         None if command.flags.intersects(Flags::MOVES_KEYS | Flags::ALLOW_BUSY) => Mode::Slow,
@@ -236,7 +237,7 @@ fn awaits_feeds(core: &mut Core, client: &Client, command: &Command, args: Args<
 
 pub(super) fn after_local_run(core: &mut Core, client: &mut Client, request: &Request<'_>) {
     let (Some(entry), Some(cluster)) = (request.entry, &core.cluster) else { return };
-    if core.forwarding.has_round(client) {
+    if core.forwarding.has_round(client) && !client.is_searching() {
         return execute::end_request(client, Some(entry));
     }
     let may_write = Flags::WRITE | Flags::RUNS_SCRIPT | Flags::RUNS_QUEUE;
@@ -254,8 +255,11 @@ pub(super) fn forward_refused(
     Refused { entry, args, has_waited, .. }: Refused<'_>,
 ) -> bool {
     let request = Request::of_command(core, entry, args);
-    let Ok(Some(Plan::Slot(slot, mode))) = plan(core, client, table, &request) else {
-        return false;
+    let (slot, mode) = match plan(core, client, table, &request) {
+        Ok(Some(Plan::Slot(slot, mode))) => (slot, mode),
+        // Any serving node can ask the shards.
+        Ok(None) if entry.command.policy == Policy::Query => (ANY_SLOT, Mode::Slow),
+        _ => return false,
     };
     // The client of a command that has waited must stay blocked.
     let mode = if has_waited && mode == Mode::Pipeline { Mode::Single } else { mode };

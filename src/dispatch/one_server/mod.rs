@@ -12,14 +12,15 @@ mod parts;
 mod scope;
 
 pub use self::owner::{begin_section, say_goodbye};
-pub use self::parts::{forward_info, forward_unblock};
+pub use self::parts::{forward_info, forward_to, forward_unblock, gather};
 pub(super) use self::scope::check as check_scope;
-pub use self::scope::{Policy, watch_slot};
+pub use self::scope::{Policy, sees_one_shard, watch_slot};
 use super::execute::{self, Outcome, Request};
 use super::{EventLoop, Registered, Table};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::core::Core;
+use crate::dispatch::Command;
 use crate::io::clock;
 use crate::resp::{Args, Error};
 
@@ -50,6 +51,16 @@ pub fn process(
     outcome
 }
 
+/// Whether a request for another node is forwarded, and not redirected. A change of definitions has
+/// no key, so it is forwarded from the ordinary port, too.
+#[inline]
+pub(super) fn is_forwarded(core: &Core, client: &Client, command: &Command) -> bool {
+    client.sees_one_server()
+        || command.policy == Policy::Definition
+            && core.keyspace.is_cluster()
+            && !client.is(ClientFlags::MULTI)
+}
+
 /// A request that a gate has refused, or whose wait has ended with an error.
 #[derive(Clone, Copy)]
 pub(super) struct Refused<'a> {
@@ -64,7 +75,7 @@ pub(super) struct Refused<'a> {
 /// does not serve it now. Returns false if the caller must reply with the error.
 #[cold]
 pub(super) fn pass_on(core: &mut Core, client: &mut Client, table: &Table, it: Refused) -> bool {
-    if !client.sees_one_server() || !is_about_this_node(core, it.error) {
+    if !is_forwarded(core, client, it.entry.command) || !is_about_this_node(core, it.error) {
         return false;
     }
     if client.is(ClientFlags::FORWARDED) {

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use super::scope::{ANY_SLOT, Policy, Scope};
 use crate::base::numbers::parse_i64;
-use crate::clients::client::{Blocked, ClientFlags};
+use crate::clients::client::{Awaited, Blocked, ClientFlags, Deadline};
 use crate::clients::{Client, ClientId};
+use crate::cluster::NodeIndex;
 use crate::core::Core;
+use crate::core::group::asker;
 use crate::dispatch::command::{Command, Flags};
 use crate::dispatch::execute::Request;
 use crate::dispatch::{Context, Table, scripts, transaction};
@@ -82,10 +84,21 @@ pub(super) fn add(core: &mut Core, client: &mut Client, table: &Table, it: &Requ
 #[inline]
 fn round<'c>(core: &'c mut Core, client: &mut Client, mode: Mode) -> &'c mut Round {
     if mode != Mode::Pipeline {
-        core.clients.set_blocked(client, Some(Blocked::Forwarded));
+        if !client.is(ClientFlags::STANDALONE) {
+            core.forwarding.note_own_ip(own_ip(client));
+        }
+        if !client.is_searching() {
+            core.clients.set_blocked(client, Some(Blocked::Forwarded));
+        }
     }
     core.stats.forwarded_requests += 1;
     core.forwarding.round(client, mode)
+}
+
+/// The address for a link of this node to itself. A unix socket shows none.
+fn own_ip(client: &Client) -> &str {
+    let ip = asker(client).local_ip;
+    if ip.is_empty() || client.is(ClientFlags::UNIX_SOCKET) { "127.0.0.1" } else { ip }
 }
 
 /// A second XREAD with `$` would miss the entries since the first.
@@ -93,7 +106,8 @@ fn round<'c>(core: &'c mut Core, client: &mut Client, mode: Mode) -> &'c mut Rou
 fn is_repeatable(command: &Command, args: Args<'_>) -> bool {
     let flags = command.flags;
     let starts_now = flags.contains(Flags::BLOCKING) && args.iter_from(1).any(|arg| arg == b"$");
-    !(flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE | Flags::SHARES) || starts_now)
+    let changes = Flags::WRITE | Flags::MAY_REPLICATE | Flags::SHARES | Flags::MOVES_CURSOR;
+    !(flags.intersects(changes) || starts_now)
 }
 
 /// After EVAL, a client expects EVALSHA to work with keys on any shard. So the entry caches the
@@ -134,6 +148,7 @@ fn add_to_slot(core: &mut Core, client: &mut Client, it: &Request<'_>, slot: Slo
     let round = round(core, client, mode);
     let start = round.requests.len();
     round.continues_watch = continues_watch;
+    round.is_search = command.policy == Policy::Query;
     write(round, command, args, it.verbatim);
     round.add_part(Target::Slot(slot), start, is_repeatable(command, args));
     round.add_call(join, client.reply.muted);
@@ -250,6 +265,26 @@ pub fn forward_info(ctx: &mut Context<'_>, text: String) {
     let (words, targets) = (&[ctx.args.at(0), b"keyspace"], nodes(ctx.core, false));
     let copies = Copies { words, is_repeatable: true, targets };
     copies.add(ctx.core, ctx.client, Mode::Poll, Join::Info(text));
+}
+
+/// Sends the running search to all shards. Its handler runs again when their replies cover each
+/// slot exactly once, or have an error.
+pub fn gather(ctx: &mut Context<'_>) {
+    ctx.keep(ctx.args.to_owned(), Deadline::Never, Awaited::Search);
+    add_search(ctx, Mode::AllSlots, Target::Slot(ANY_SLOT), Join::Gather);
+}
+
+/// Lets another node answer the running search.
+pub fn forward_to(ctx: &mut Context<'_>, node: NodeIndex) {
+    add_search(ctx, Mode::Poll, Target::Node(node), Join::Whole);
+}
+
+fn add_search(ctx: &mut Context<'_>, mode: Mode, target: Target, join: Join) {
+    let round = round(ctx.core, ctx.client, mode);
+    round.is_search = true;
+    write(round, ctx.command, ctx.args, None);
+    round.add_part(target, 0, is_repeatable(ctx.command, ctx.args));
+    round.add_call(join, ctx.client.reply.muted);
 }
 
 /// Sends CLIENT UNBLOCK to the node on which the client `id` waits. Returns false if there is none.

@@ -39,6 +39,10 @@ pub enum Policy {
         is_on_disk: bool,
     },
     Publish,
+    /// The command reads an index. In a sharded database, its handler asks all shards.
+    Query,
+    /// The command changes definitions of indexes, on the primary of [`sharing::slot_of_db`].
+    Definition,
     /// The command would show that there are several nodes, or would silently do less than it says.
     Refused,
 }
@@ -77,6 +81,8 @@ impl Scope {
             // In a group, messages travel in the primary's log.
             Policy::Publish if core.group().is_some() => Scope::AnySlot,
             Policy::AnyPrimary => Scope::AnySlot,
+            Policy::Query => Scope::Node,
+            Policy::Definition => Scope::Slot(sharing::SLOT),
             _ if command.is_routed() && only_slot.is_none() => {
                 let (mut finder, keys) = (SlotFinder::default(), keyspec::routed(command, args));
                 let slots = keys.map(|index| Scope::Slot(finder.slot_of(args.at(index))));
@@ -125,7 +131,7 @@ pub fn watch_slot(ctx: &mut Context<'_>) {
     }
 }
 
-pub(super) fn sees_one_shard(command: &Command) -> Error {
+pub fn sees_one_shard(command: &Command) -> Error {
     Error::err(format_args!(
         "'{}' would see only one shard, so it can't run in a transaction or a script",
         command.full_name
@@ -142,6 +148,9 @@ pub fn check(
     command: &Command,
     args: Args<'_>,
 ) -> Result<(), Error> {
+    if client.link.as_ref().is_some_and(|link| link.slots.is_some()) {
+        return check_all_slots(cluster, client);
+    }
     let is_nested = matches!(env.unit.actor, Actor::Script(_))
         || client.is(ClientFlags::MULTI) && !command.flags.contains(Flags::RUNS_IN_MULTI);
     let slot = match Scope::of_request(core, client, env.table, command, args) {

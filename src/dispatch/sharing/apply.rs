@@ -44,6 +44,7 @@ fn log_override(item: &Item) {
 /// Applies the new items. Call this at the end of a turn, before the cluster sends its receipts.
 #[inline]
 pub fn poll(core: &mut Core, table: &Table) {
+    super::indexes::follow_items(core);
     if core.cluster.as_ref().is_some_and(|it| it.shared.is_due() || it.shared.has_unapplied()) {
         poll_now(core, table);
     }

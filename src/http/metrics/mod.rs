@@ -2,6 +2,7 @@
 //! are [`Fields`] of INFO and CLUSTER INFO, so a new field there needs only a name in [`names`].
 
 mod commands;
+mod indexes;
 mod names;
 mod replication;
 mod sheet;
@@ -60,6 +61,7 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     instance(&fields, &mut sheet);
     replication::write(&fields, &mut sheet);
     databases(&fields, core.keyspace.ordinary_databases(), &mut sheet);
+    indexes::write(core, may_run("ft._list") && may_run("keys *"), &mut sheet);
     limits(core, &mut sheet);
     if may_run("config get *") {
         directives(core, &mut sheet);

@@ -479,8 +479,8 @@ impl Link {
             return Flow::Continue(());
         }
         let Env { config, now, .. } = *env;
-        let (keyspace, scripts) = (&mut *env.keyspace, &mut *env.scripts);
-        let parts = snapshot::Env { config, keyspace, scripts, cluster: None, now };
+        let Env { keyspace, scripts, indexes, .. } = env;
+        let parts = snapshot::Env { config, keyspace, scripts, indexes, cluster: None, now };
         if let Err(error) = env.snapshots.start_slots(facts.slots.clone(), parts) {
             return fail(format!("Failed to start snapshot: {}", strerror(&error)));
         }

@@ -62,6 +62,7 @@ use crate::keyspace::Keyspace;
 use crate::log::Log;
 use crate::resp::write_command;
 use crate::scripting::Scripts;
+use crate::search::Indexes;
 use crate::snapshot::Snapshots;
 
 /// Each end shows the other this often that it is alive.
@@ -77,6 +78,7 @@ pub struct Env<'a> {
     pub copied: Copied,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
+    pub indexes: &'a mut Indexes,
     pub snapshots: &'a mut Snapshots,
     pub log: &'a mut Log,
     pub clients: &'a mut Clients,

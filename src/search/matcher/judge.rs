@@ -18,7 +18,7 @@ pub struct Judge<'a> {
     pub record: Record<'a>,
     pub header: Header,
     pub allowance: &'a mut Allowance,
-    pub in_range: &'a mut dyn FnMut(usize) -> bool,
+    pub in_range: &'a mut dyn FnMut(usize, &mut Allowance) -> bool,
 }
 
 impl Judge<'_> {
@@ -39,7 +39,7 @@ impl Judge<'_> {
             Node::Nothing => None,
             Node::Word(nth) => self.word(*nth, positions),
             Node::Pattern(nth) => self.pattern(*nth, positions),
-            Node::VectorRange(nth) => (self.in_range)(*nth).then_some(0.0),
+            Node::VectorRange(nth) => (self.in_range)(*nth, self.allowance).then_some(0.0),
             Node::Field(field, filter) => self.passes(*field, filter).then_some(0.0),
             Node::And(operands, nearness) => self.intersection(operands, *nearness, positions),
             Node::Or(operands) => self.union(operands, positions),

@@ -115,7 +115,7 @@ impl Matcher {
         postings: &Postings,
         id: DocId,
         allowance: &mut Allowance,
-        in_range: &mut dyn FnMut(usize) -> bool,
+        in_range: &mut dyn FnMut(usize, &mut Allowance) -> bool,
     ) -> Option<f64> {
         self.refresh(postings);
         allowance.spend(10);

@@ -179,7 +179,7 @@ impl World {
         for id in 0..self.size {
             let matches = self.docs.get(&id).is_some_and(|doc| test(id, doc));
             let score =
-                matcher.judge(&self.postings, id, &mut Allowance::new(1), &mut |_| id % 4 == 0);
+                matcher.judge(&self.postings, id, &mut Allowance::new(1), &mut |_, _| id % 4 == 0);
             assert_eq!(score.is_some(), matches, "judge {id}: {text}");
             if !changed.contains(id) && (matches || candidates.is_exact) {
                 assert_eq!(candidates.docs.contains(id), matches, "plan {id}: {text}");
@@ -231,7 +231,7 @@ fn scores(definition: &Definition, docs: &[&[&str]], text: &str, options: &str) 
     }
     let mut matcher = Matcher::new(query(definition, text, options).unwrap(), &postings, true);
     let docs = plan(&mut matcher, &postings).docs;
-    let judge = |id| matcher.judge(&postings, id, &mut Allowance::new(1), &mut |_| false);
+    let judge = |id| matcher.judge(&postings, id, &mut Allowance::new(1), &mut |_, _| false);
     docs.iter().filter_map(judge).collect()
 }
 

@@ -21,7 +21,6 @@ pub mod tests;
 
 use std::borrow::Cow;
 
-use crate::data::prefetch::prefetch;
 use crate::resp::Error;
 use crate::search::schema::text::Languages;
 use crate::search::schema::{Definition, Field, FieldFlags, Kind, Language};
@@ -30,7 +29,7 @@ pub use dictionary::{Dictionary, TermId};
 pub use docs::Docs;
 pub use ordered::{Ordered, number_key};
 pub use record::{Header, Record, Section, unpack_number};
-use slots::Slots;
+pub use slots::Slots;
 
 /// The sum of the lengths is an integer in this fraction of a word, so that it does not drift.
 const LENGTH_SCALE: f64 = 65536.0;
@@ -197,22 +196,9 @@ impl Postings {
         self.records.get(id).map(|bytes| Record(bytes))
     }
 
-    /// Begins to load the records of a few dozen documents that the caller judges next.
-    pub fn prefetch(&self, ids: &[DocId]) {
-        for record in ids.iter().filter_map(|&id| self.records.get(id)) {
-            prefetch(record.as_ptr());
-        }
-    }
-
     /// Returns a document's first value in `field`, which must be NUMERIC.
     pub fn number(&self, field: usize, id: DocId) -> Option<f64> {
         self.record(id)?.section(field)?.values().next().map(unpack_number)
-    }
-
-    /// Yields all tags of a field, sorted.
-    pub fn tags(&self, field: usize) -> impl Iterator<Item = &[u8]> {
-        let tags = self.tag_dictionary(field).into_iter().flat_map(|tags| tags.iter_from(b""));
-        tags.map(|(tag, _)| tag)
     }
 
     pub fn terms(&self) -> &Dictionary {

@@ -16,7 +16,12 @@ fn a_change_is_reported_and_an_error_leaves_nothing() {
         let mut set = |text: &str, number| {
             let result =
                 postings.set(&definition, 7, &content([(0, text), (1, "B, a"), (2, number)]));
-            (result.ok(), postings.number(2, 7), postings.stats().terms, postings.tags(1).count())
+            (
+                result.ok(),
+                postings.number(2, 7),
+                postings.stats().terms,
+                postings.tag_dictionary(1).unwrap().len(),
+            )
         };
         assert_eq!(set(&text, "1"), (Some(true), Some(1.0), 1, 2));
         assert_eq!(set(&text, "1.0"), (Some(false), Some(1.0), 1, 2));

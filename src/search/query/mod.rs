@@ -41,13 +41,6 @@ pub struct Query {
     pub language: Language,
 }
 
-impl Query {
-    /// Whether the query, apart from KNN, is `*`.
-    pub fn matches_all(&self) -> bool {
-        matches!(self.root, Node::All)
-    }
-}
-
 #[derive(Clone, Debug, Default)]
 pub enum Node {
     All,

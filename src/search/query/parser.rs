@@ -292,7 +292,9 @@ impl Parser<'_> {
     pub fn required_field(&self, name: &[u8], kind: &str) -> Result<usize, Error> {
         let field = self.known_field(name)?;
         if self.definition.fields[field].kind.keyword() != kind {
-            return Err(self.scanner.error_near(&format!("Expected a {kind} field"), name));
+            return Err(self
+                .scanner
+                .error_near(&format!("Syntax error: Expected a {kind} field"), name));
         }
         Ok(field)
     }

@@ -41,8 +41,6 @@ pub struct Definition {
     pub score: f64,
     pub score_field: Option<Vec<u8>>,
     pub payload_field: Option<Vec<u8>>,
-    /// The idle time after which the index is dropped.
-    pub temporary_s: Option<u64>,
     pub flags: IndexFlags,
     pub stop_words: StopWords,
     pub synonyms: Synonyms,

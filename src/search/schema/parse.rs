@@ -1,6 +1,6 @@
 //! Parses the arguments of FT.CREATE and FT.ALTER.
 
-use super::arguments::{bad_value, count, error, keyword, list, parse_up_to, shown, value};
+use super::arguments::{bad_value, error, keyword, list, parse_up_to, shown, value};
 use super::{
     Definition, FIELDS_MAX, Field, FieldFlags, IndexFlags, KeyType, Kind, Language, StopWords,
 };
@@ -41,7 +41,7 @@ impl Definition {
             }
             "SCORE_FIELD" => self.score_field = Some(value(cursor, option)?.into()),
             "PAYLOAD_FIELD" => self.payload_field = Some(value(cursor, option)?.into()),
-            "TEMPORARY" => self.temporary_s = Some(count(cursor, option)? as u64),
+            "TEMPORARY" => return Err(error("TEMPORARY indexes are not supported")),
             "STOPWORDS" => self.stop_words = StopWords::of(&list(cursor, option)?),
             "INDEXALL" if cursor.take_word("ENABLE") => self.flags |= IndexFlags::INDEXALL,
             "INDEXALL" if cursor.take_word("DISABLE") => self.flags -= IndexFlags::INDEXALL,

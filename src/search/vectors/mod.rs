@@ -30,7 +30,6 @@ mod spec;
 mod tests;
 mod walk;
 
-pub use image::Image;
 pub use index::VectorIndex;
 pub use linker::Linker;
 pub use probe::Probe;

@@ -135,6 +135,10 @@ impl Spec {
         Shape { m: self.m.max(4), ef_construction: self.ef_construction }
     }
 
+    pub fn has_graph(&self) -> bool {
+        self.algorithm == Algorithm::Hnsw
+    }
+
     pub fn blob_bytes(&self) -> usize {
         self.dimensions * self.element.bytes()
     }
