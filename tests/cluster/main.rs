@@ -15,5 +15,6 @@ mod one_server;
 mod pubsub;
 mod redirect;
 mod replicas;
+mod search;
 mod shared;
 mod slot_stats;

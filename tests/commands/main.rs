@@ -23,6 +23,7 @@ mod newer_commands;
 mod pubsub;
 mod sandbox;
 mod scripting;
+mod search;
 mod sets;
 mod sort;
 mod stream_blocking;

@@ -6,6 +6,7 @@
 pub mod cluster;
 pub mod program;
 pub mod replica;
+pub mod search;
 pub mod tls;
 pub mod values;
 

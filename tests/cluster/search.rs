@@ -1,0 +1,104 @@
+//! Search over all shards. `src/simulator/searches.rs` adds failovers and partitions.
+
+use fastrand::Rng;
+
+use crate::backup;
+use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
+use crate::common::search::{compare_with_scan, create_indexes, dialogue, figure, write_randomly};
+use crate::common::{Client, wait_until};
+
+const SETTINGS: &[(&str, &str)] = &[("search-slice-us", "5"), ("appendonly", "yes")];
+
+fn plain(member: &Member, db: &str) -> Client {
+    let mut client = Client::connect(member.standalone_address());
+    dialogue(&mut client, &[(&format!("SELECT {db}"), "OK")]);
+    client
+}
+
+/// Two shards, with documents in a sharded and an unsharded database.
+fn filled(rng: &mut Rng) -> Vec<Member> {
+    let members = start_cluster(2, SETTINGS);
+    create_indexes(&mut members[1].connect());
+    create_indexes(&mut plain(&members[0], "1"));
+    ["0", "1"].iter().for_each(|db| write_randomly(&mut plain(&members[0], db), rng, 100));
+    members
+}
+
+fn compare_both_dbs(member: &Member) -> [usize; 2] {
+    ["0", "1"].map(|db| compare_with_scan(&mut plain(member, db)))
+}
+
+#[test]
+fn answers_stay_exact_while_a_new_shard_takes_slots() {
+    let mut members = filled(&mut Rng::with_seed(1));
+    let counts = compare_both_dbs(&members[1]);
+    assert!(counts.iter().all(|&count| count > 5));
+    members.push(Member::start(SETTINGS));
+    members[2].meet(&members[0]);
+    wait_for_cluster(&members);
+    wait_until("the indexes", || plain(&members[2], "0").run("FT._LIST").items().len() == 2);
+    let request = format!("CLUSTER MIGRATESLOTS SLOTSRANGE 8192 14000 NODE {}", members[2].id());
+    dialogue(&mut members[1].connect(), &[(&request, "OK")]);
+    wait_until("the move", || {
+        let has_moved = members[2].connect().run("DBSIZE").int() > 0;
+        assert_eq!(compare_both_dbs(&members[0]), counts);
+        has_moved
+    });
+    members[2].stop();
+    members[2].start_again().unwrap();
+    wait_for_cluster(&members);
+    assert_eq!(compare_both_dbs(&members[2]), counts);
+}
+
+#[test]
+fn any_node_reads_a_cursor_and_drops_an_index() {
+    let members = filled(&mut Rng::with_seed(2));
+    let mut clients = [members[1].connect(), plain(&members[0], "0")];
+    let (mut reply, mut rows) = (clients[0].run("FT.AGGREGATE hash * WITHCURSOR COUNT 2"), 0);
+    loop {
+        rows += reply.items()[0].items().len() as i64 - 1;
+        clients.reverse();
+        match reply.items()[1].int() {
+            0 => break,
+            id => reply = clients[0].run(&format!("FT.CURSOR READ hash {id}")),
+        }
+    }
+    assert!(rows > 4 && rows == figure(&mut clients[0], "hash", "num_docs"));
+    let mut client = plain(&members[1], "0");
+    compare_with_scan(&mut client);
+    let left = (client.run("DBSIZE").int() - rows).to_string();
+    dialogue(
+        &mut members[1].connect(),
+        &[
+            ("FT.SEARCH hash @n:[", "(error) Syntax error"),
+            (
+                "EVAL \"return redis.call('FT.SEARCH', 'hash', '*')\" 0",
+                "(error) ERR 'ft.search' would see",
+            ),
+            ("FT.DROPINDEX hash DD", "OK"),
+            ("FT.SEARCH hash *", "(error) hash: no such index"),
+        ],
+    );
+    dialogue(&mut client, &[("DBSIZE", &left), ("FLUSHALL", "OK"), ("FT._LIST", "[]")]);
+    dialogue(&mut plain(&members[0], "1"), &[("FT._LIST", "[]")]);
+}
+
+#[test]
+fn a_missing_shard_is_an_error() {
+    let settings = [("cluster-require-full-coverage", "no"), ("cluster-node-timeout", "1000")];
+    let mut members = start_cluster(3, &settings);
+    create_indexes(&mut members[0].connect());
+    members[2].stop();
+    dialogue(&mut members[0].connect(), &[("FT.SEARCH hash *", "(error) CLUSTERDOWN")]);
+}
+
+#[test]
+fn a_backup_has_the_definitions() {
+    let (members, dir) = (filled(&mut Rng::with_seed(3)), tempfile::tempdir().unwrap());
+    let (counts, folder) = (compare_both_dbs(&members[0]), dir.path().join("backup"));
+    backup::run("backup", members[0].port(), &folder, "").unwrap();
+    assert_eq!(compare_with_scan(&mut backup::restored(&folder).connect()), counts[0]);
+    let others = start_cluster(3, &[]);
+    backup::run("restore", others[1].standalone_address().port(), &folder, "").unwrap();
+    assert_eq!(compare_both_dbs(&others[2]), counts);
+}

@@ -1,0 +1,280 @@
+//! Search on one node and its replica. `src/search/` tests the query language and the pipeline.
+
+use std::collections::BTreeSet;
+
+use fastrand::Rng;
+
+use crate::common::search::{
+    compare_with_scan, create_indexes, dialogue, figure, say, write_randomly,
+};
+use crate::common::{Client, Node, Reply, config_in, field, wait_for_rewrite, wait_until};
+
+const BOOKS: &str =
+    "FT.CREATE books PREFIX 1 book: SCHEMA title TEXT year NUMERIC genre TAG SORTABLE";
+/// Each step of a query takes a turn of its own.
+const SHORT_SLICES: (&str, &str) = ("search-slice-us", "1");
+
+fn library(settings: &[(&str, &str)]) -> (Node, Client) {
+    let node = Node::configured(settings);
+    let mut client = node.connect();
+    dialogue(
+        &mut client,
+        &[
+            ("HSET book:1 title 'Running dogs' year 1990 genre Novel", "3"),
+            (BOOKS, "OK"),
+            ("HSET book:2 title 'A dog' year 2005 genre poem,novel", "3"),
+            ("HSET film:1 title dog", "1"),
+        ],
+    );
+    (node, client)
+}
+
+fn shelf(count: u64) -> (Node, Client) {
+    let (node, mut client) = library(&[SHORT_SLICES]);
+    client.load_lines(count, |n| format!("HSET book:{n} title dog year {n} genre g")).unwrap();
+    (node, client)
+}
+
+#[test]
+fn the_shapes_of_replies() {
+    let (node, mut client) = library(&[]);
+    dialogue(
+        &mut client,
+        &[
+            ("FT.SEARCH books run", "[1, book:1, [title, Running dogs, year, 1990, genre, Novel]]"),
+            ("FT.SEARCH books dog LIMIT 0 0", "[2]"),
+            (
+                "FT.SEARCH books * SORTBY year DESC RETURN 3 year AS y LIMIT 1 9",
+                "[2, book:1, [y, 1990]]",
+            ),
+            (
+                "FT.SEARCH books * INKEYS 1 book:2 SORTBY year WITHSORTKEYS NOCONTENT",
+                "[1, book:2, #2005]",
+            ),
+            ("FT.SEARCH books run RETURN 1 title HIGHLIGHT", "<b>Running</b> dogs"),
+            ("FT.AGGREGATE books * GROUPBY 0 REDUCE MAX 1 @year AS last", "[1, [last, 2005]]"),
+            ("FT.MGET books film:1 book:2", "[(nil), [title, A dog, year, 2005,"),
+            ("FT.TAGVALS books genre", "[novel, poem]"),
+            ("FT.SPELLCHECK books 'dog runnin'", "[[TERM, runnin, [[0.5, running]]]]"),
+            ("FT.SEARCH books * SORTBY none", "(error) Property `none` not loaded nor in schema"),
+            ("FT.SEARCH books * LIMIT 0 1000001", "(error) LIMIT exceeds maximum"),
+            ("FT.SEARCH none *", "(error) none: no such index"),
+            ("HSET book:3 year soon", "1"),
+            ("FT.INFO books", "last indexing error key, book:3"),
+        ],
+    );
+    dialogue(
+        &mut node.connect_resp3(),
+        &[
+            (
+                "FT.SEARCH books run RETURN 1 year",
+                "{id: book:1, extra_attributes: {year: 1990}, values: []}",
+            ),
+            ("CLIENT SETINFO LIB-NAME GlidePy", "OK"),
+            ("FT.SEARCH books run RETURN 1 year", "[1, book:1, [year, 1990]]"),
+        ],
+    );
+}
+
+#[test]
+fn definitions_change_and_end() {
+    let (_node, mut client) = library(&[]);
+    dialogue(
+        &mut client,
+        &[
+            (BOOKS, "(error) Index already exists"),
+            ("FT.CREATE bad ON JSON SCHEMA $[ TEXT", "(error) Invalid JSONPath"),
+            ("FT.ALIASADD shelf books", "OK"),
+            ("FT.SYNUPDATE shelf pets dog hound", "OK"),
+            ("HSET book:1 pages 90", "1"),
+            ("FT.ALTER shelf SCHEMA ADD pages NUMERIC", "OK"),
+            ("FT.SEARCH shelf '@pages:[90 90]' NOCONTENT", "[1, book:1]"),
+            ("FT.SEARCH shelf hound NOCONTENT", "book:2"),
+            ("FT.CREATE new FILTER @year>2000 SCHEMA year NUMERIC", "OK"),
+            ("FT.DROPINDEX new DD", "OK"),
+            ("KEYS book:*", "[book:1]"),
+            ("FT.DROPINDEX books", "OK"),
+            ("FT.ALIASDEL shelf", "(error) Alias does not exist"),
+            ("MULTI", "OK"),
+            (BOOKS, "QUEUED"),
+            ("HSET book:5 year 5", "QUEUED"),
+            ("FT.SEARCH books * LIMIT 0 0", "QUEUED"),
+            ("EXEC", "[OK, 1, [2]]"),
+            ("FT.DEL books book:5", "1"),
+            ("FLUSHDB", "OK"),
+            ("FT._LIST", "[]"),
+        ],
+    );
+}
+
+#[test]
+fn a_user_needs_all_keys_of_an_index() {
+    let (node, mut client) = library(&[]);
+    let open = say(&mut client, "FT.AGGREGATE books * LOAD * WITHCURSOR COUNT 1").items()[1].int();
+    dialogue(
+        &mut client,
+        &[
+            ("ACL SETUSER reader on nopass %R~bo* +@search", "OK"),
+            ("ACL SETUSER other on nopass ~book:1* ~film:* +@all", "OK"),
+            ("FT.ALIASADD shelf books", "OK"),
+        ],
+    );
+    dialogue(
+        &mut node.connect(),
+        &[
+            ("AUTH reader x", "OK"),
+            ("FT.SEARCH books * LIMIT 0 0", "[2]"),
+            ("FT.DROPINDEX books DD", "(error) NOPERM"),
+            ("AUTH other x", "OK"),
+            ("FT.SEARCH shelf *", "(error) NOPERM"),
+            ("FT.INFO books", "(error) NOPERM"),
+            ("FT.CREATE all SCHEMA title TEXT", "(error) NOPERM"),
+            ("FT.CREATE films PREFIX 1 film: SCHEMA title TEXT", "OK"),
+            ("FT.ALIASUPDATE shelf films", "(error) NOPERM"),
+            (&format!("FT.CURSOR READ films {open}"), "(error) Cursor not found"),
+            ("FT._LIST", "[films]"),
+        ],
+    );
+}
+
+fn await_load(node: &Node) -> Client {
+    let mut client = node.connect();
+    wait_until("the load", || field(&mut client, "loading") == "0");
+    client
+}
+
+#[test]
+fn each_query_equals_a_scan_of_the_keys() {
+    for (seed, has_preamble, load) in [(1, "yes", "swapdb"), (2, "no", "disabled")] {
+        let (rng, dirs) =
+            (&mut Rng::with_seed(seed), [(); 2].map(|()| tempfile::tempdir().unwrap()));
+        let settings = [
+            ("appendonly", "yes"),
+            ("aof-use-rdb-preamble", has_preamble),
+            ("repl-diskless-load", load),
+            ("repl-diskless-sync-delay", "0"),
+            ("enable-debug-command", "yes"),
+            ("maxmemory-policy", "volatile-random"),
+            SHORT_SLICES,
+        ];
+        let start = |nth: usize| Node::with(config_in(dirs[nth].path(), &settings));
+        let (primary, replica) = (start(0), start(1));
+        let (mut client, mut copy) = (await_load(&primary), await_load(&replica));
+        client.run("DEBUG SET-ACTIVE-EXPIRE 0");
+        for db in ["1", "0"] {
+            client.call(&["SELECT", db]);
+            write_randomly(&mut client, rng, 40);
+            create_indexes(&mut client);
+        }
+        copy.run(BOOKS);
+        copy.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
+        for event in
+            ["PING", "SWAPDB 0 1", "CONFIG SET maxmemory 1", "BGREWRITEAOF", "DEBUG RELOAD"]
+        {
+            write_randomly(&mut client, rng, 80);
+            assert!(!client.run(event).is_error(), "{event}");
+            dialogue(
+                &mut client,
+                &[("CONFIG SET maxmemory 0", "OK"), ("SET x 1", "OK"), ("WAIT 1 0", "1")],
+            );
+            assert_eq!(compare_with_scan(&mut copy), compare_with_scan(&mut client), "{event}");
+            wait_for_rewrite(&mut client);
+        }
+        dialogue(&mut copy, &[("REPLICAOF NO ONE", "OK"), ("FT._LIST", "[ReJSON-RL, hash]")]);
+        primary.stop();
+        assert_eq!(compare_with_scan(&mut await_load(&start(0))), compare_with_scan(&mut copy));
+        write_randomly(&mut copy, rng, 80);
+        assert!(compare_with_scan(&mut copy) > 5);
+    }
+}
+
+/// The writer keeps a window of 300 years, and moves it. So it removes the best results.
+#[test]
+fn a_long_search_shows_one_moment_and_stops_nobody() {
+    let (node, mut writer) = shelf(300);
+    let (mut reader, mut first) = (node.connect(), 0);
+    reader.send_line("FT.SEARCH books dog SORTBY year RETURN 1 year LIMIT 0 20");
+    let asked = std::thread::spawn(move || reader.read());
+    while !asked.is_finished() {
+        let script = "redis.call('DEL', 'book:' .. ARGV[1]) \
+                      redis.call('HSET', 'book:' .. ARGV[2], 'title', 'dog', 'year', ARGV[2])";
+        writer.call(&["EVAL", script, "0", &first.to_string(), &(first + 300).to_string()]);
+        first += 1;
+    }
+    let answer = asked.join().unwrap();
+    let rows = answer.items().iter().skip(2).step_by(2);
+    let years: Vec<u64> = rows.map(|row| row.items()[1].text().parse().unwrap()).collect();
+    assert_eq!((answer.items()[0].int(), &years), (300, &Vec::from_iter(years[0]..years[0] + 20)));
+}
+
+#[test]
+fn limits_are_errors() {
+    let (_node, mut client) = shelf(3000);
+    dialogue(
+        &mut client,
+        &[
+            ("FT.SEARCH books dog TIMEOUT 1", "(error) Timeout limit was reached"),
+            ("CONFIG SET search-max-query-memory 1mb", "OK"),
+            ("FT.SEARCH books * LIMIT 0 3000", "(error) OOM"),
+            ("FT.SEARCH books * LIMIT 0 0", "[3000]"),
+            ("FT.DROPINDEX books DD", "OK"),
+            ("KEYS *", "[film:1]"),
+        ],
+    );
+}
+
+#[test]
+fn a_cursor_shows_each_key_once_while_keys_are_written_again() {
+    let (_node, mut client) = shelf(50);
+    let mut reply = client.run("FT.AGGREGATE books dog LOAD 1 __key WITHCURSOR COUNT 7");
+    let mut seen = BTreeSet::new();
+    // A key that is written again gets this number, which the cursor has not reached.
+    client.run("DEL book:49");
+    loop {
+        for key in reply.items()[0].items()[1..].iter().map(|row| row.items()[1].text()) {
+            client.run(&format!("RENAME {key} {key}+"));
+            client.run(&format!("HSET {key} title dog"));
+            assert!(seen.insert(key));
+        }
+        match reply.items()[1].int() {
+            0 => break,
+            id => reply = client.run(&format!("FT.CURSOR READ books {id}")),
+        }
+    }
+    assert_eq!(seen.len(), 49);
+    let id = client.run("FT.AGGREGATE books * WITHCURSOR COUNT 1 MAXIDLE 1").items()[1].int();
+    wait_until("its end", || client.ask("FT.INFO books").contains("index_total, (integer) 0"));
+    assert!(client.run(&format!("FT.CURSOR READ books {id}")).is_error());
+}
+
+#[test]
+fn a_restart_keeps_the_graph() {
+    let dir = tempfile::tempdir().unwrap();
+    let start = || Node::with(config_in(dir.path(), &[]));
+    let node = start();
+    let mut client = await_load(&node);
+    client.run("FT.CREATE i SCHEMA v VECTOR HNSW 10 TYPE INT8 DIM 4 DISTANCE_METRIC L2 M 6 EF_CONSTRUCTION 16");
+    client.load_lines(3000, |n| format!("HSET k{n} v {n:04}")).unwrap();
+    let query =
+        [("FT.SEARCH i '*=>[KNN 1 @v $v EF_RUNTIME 50]' PARAMS 2 v 2999 NOCONTENT", "[1, k2999]")];
+    dialogue(&mut client, &query);
+    wait_until("the graph", || figure(&mut client, "i", "vector_backlog") == 0);
+    assert_eq!(client.run("SAVE"), Reply::ok());
+    node.stop();
+    let node = start();
+    let mut client = await_load(&node);
+    dialogue(&mut client, &query);
+    assert!(figure(&mut client, "i", "vector_backlog") <= 1);
+}
+
+#[cfg(feature = "jemalloc")]
+#[test]
+fn an_index_counts_as_memory_until_its_keys_are_gone() {
+    let (_node, mut client) = library(&[]);
+    let number = crate::common::number;
+    let empty = number(&mut client, "used_memory");
+    client.load_lines(5000, |n| format!("HSET book:{n} title a{n},b{n},c{n} year {n}")).unwrap();
+    assert!(number(&mut client, "used_memory") > empty + 2_000_000);
+    client.load_lines(5000, |n| format!("DEL book:{n}")).unwrap();
+    wait_until("free memory", || number(&mut client, "used_memory") < empty + 400_000);
+}
