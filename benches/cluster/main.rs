@@ -5,6 +5,7 @@ mod forwarding;
 mod idle;
 mod migration;
 mod restart;
+mod search;
 mod writes;
 
 fn main() -> std::process::ExitCode {
@@ -14,6 +15,7 @@ fn main() -> std::process::ExitCode {
         writes::SUBCOMMAND,
         migration::SUBCOMMAND,
         forwarding::SUBCOMMAND,
+        search::SUBCOMMAND,
     ];
     bench::main("cluster", Some(env!("CARGO_BIN_EXE_redis-rust")), &subcommands)
 }
