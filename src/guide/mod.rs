@@ -9,6 +9,7 @@
 //! | [`streams`] | idempotent XADD, released entries, deletion after all groups |
 //! | [`json`] | JSON documents, Bloom filters |
 //! | [`persistence`] | snapshots, the append-only file |
+//! | [`search`] | indexes, queries and vectors, on one node and in a cluster |
 //! | [`backup`] | one moment of all shards, restored into any shape |
 //! | [`replication`] | replicas, and their links |
 //! | [`group`] | three nodes that take over without Sentinel |
@@ -46,6 +47,9 @@ pub mod json {}
 
 #[doc = include_str!("persistence.md")]
 pub mod persistence {}
+
+#[doc = include_str!("search.md")]
+pub mod search {}
 
 #[doc = include_str!("backup.md")]
 pub mod backup {}
