@@ -29,11 +29,10 @@ impl Pattern {
     pub(super) fn covers(&self, prefix: &[u8]) -> bool {
         match self.prefix {
             Some(len) => prefix.starts_with(&self.text[..len]),
-            // A backslash or an open bracket could make the star a plain character.
+            // A backslash or a bracket could make the star a plain character.
             None => {
-                let tail = self.text.rsplit(|&byte| byte == b']').next().unwrap_or_default();
-                let is_plain = !tail.contains(&b'[') && !self.text.contains(&b'\\');
-                is_plain && tail.ends_with(b"*") && self.matches(prefix)
+                let is_plain = !self.text.iter().any(|byte| b"[\\".contains(byte));
+                is_plain && self.text.ends_with(b"*") && self.matches(prefix)
             }
         }
     }
@@ -45,11 +44,14 @@ mod tests {
 
     #[test]
     fn prefixes_match_as_the_glob_does() {
-        let patterns = ["*", "a*", "ab*", "a**", "a?*", "[a]*", "\\a*", "a", "", "a*b", "\\*"];
+        let patterns =
+            ["*", "a*", "ab*", "a**", "a?*", "[a]*", "[a-]*", "\\a*", "a", "", "a*b", "\\*"];
         for pattern in patterns.map(str::as_bytes) {
             for name in ["", "a", "ab", "abc", "b", "*", "\\a"].map(str::as_bytes) {
                 let expected = glob::matches(pattern, name);
                 assert_eq!(Pattern::new(pattern).matches(name), expected, "{pattern:?} {name:?}");
+                let longer = glob::matches(pattern, &[name, b"xyz"].concat());
+                assert!(longer || !Pattern::new(pattern).covers(name), "{pattern:?} {name:?}");
             }
         }
     }

@@ -735,7 +735,7 @@ directives! {
         row("search-default-dialect", plain(1, 4)).hidden().sharable();
     /// Milliseconds after which a search without the option TIMEOUT fails. 0 means no limit.
     search_timeout_ms: u32 = 30_000 => row("search-timeout", plain(0, INT_MAX)).hidden().sharable();
-    /// The greatest offset plus count in the LIMIT of FT.SEARCH.
+    /// The greatest offset and count in the LIMIT of FT.SEARCH.
     search_max_search_results: u32 = 1_000_000 =>
         row("search-max-search-results", plain(0, INT_MAX)).hidden().sharable();
     /// The bytes that all running searches and cursors may keep together.

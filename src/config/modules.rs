@@ -25,6 +25,6 @@ impl<'a> BundledLine<'a> {
         }
         let lower = name.to_ascii_lowercase();
         let is_bundled = DIRECTIVE_PREFIXES.iter().any(|prefix| lower.starts_with(prefix));
-        is_bundled.then_some(BundledLine::Directive(name))
+        (is_bundled && super::lookup(name).is_none()).then_some(BundledLine::Directive(name))
     }
 }

@@ -46,7 +46,7 @@ impl Core {
         outcome
     }
 
-    /// Copies for a snapshot and unsent changes are freed soon. No key is evicted
+    /// Copies for a snapshot, unsent changes and queries are freed soon. No key is evicted
     /// because of them, unless maxmemory is a percentage of all memory.
     fn uncounted_bytes(&self) -> usize {
         let copies = match self.config.maxmemory {
@@ -54,6 +54,7 @@ impl Core {
                 let changes = self.log_surplus_bytes() + self.aof.buffered_bytes();
                 (self.snapshots.progress().map_or(0, |it| it.copies_bytes) + changes) as usize
                     + self.migration.slots.unsent_bytes(&self.clients)
+                    + self.queries.heap_bytes()
             }
             MaxMemory::Share(_) => 0,
         };

@@ -172,7 +172,7 @@ pub fn process(
     }
     core.running.end();
     // A command that waits is not finished yet.
-    if client.blocked.is_none() {
+    if matches!(client.blocked, None | Some(Blocked::Forwarded)) {
         end_request(client, Some(entry));
     }
     outcome

@@ -32,6 +32,9 @@ const STEP_UNITS_PER_SLICE_US: usize = 10;
 /// A step gets this much more for each changed document, so that it catches up with the writers.
 const UNITS_PER_CHANGE: usize = 500;
 
+/// Queries keep at most `maxmemory / MAXMEMORY_PART` bytes.
+const MAXMEMORY_PART: usize = 8;
+
 /// How a slice of a job ends.
 pub enum Progress {
     /// The task must reply now.
@@ -52,6 +55,14 @@ fn turn_us(core: &Core) -> u64 {
 /// Whether more memory could end the process. Scripts have the same limit.
 fn is_memory_exhausted(core: &Core) -> bool {
     (1..alloc::used_memory()).contains(&core.memory.limits().script_bytes)
+}
+
+/// The memory that all queries and cursors may keep.
+pub fn query_bytes_max(core: &Core) -> usize {
+    match core.memory.limits().maxmemory_bytes as usize {
+        0 => core.config.search_max_query_memory,
+        maxmemory => core.config.search_max_query_memory.min(maxmemory / MAXMEMORY_PART),
+    }
 }
 
 /// Makes the indexes know of all definitions and changes so far. A handler begins with this.
@@ -84,9 +95,9 @@ fn poll_now(core: &mut Core, table: &'static Table) -> bool {
     core.queries.spent_us = 0;
     if core.indexes.is_incomplete() && may_scan(core) {
         let slice = Slice::begin(turn_us(core));
-        while !core.indexes.complete(&core.keyspace, &mut step_allowance(core)) && !slice.is_over()
-        {
-        }
+        while !core.indexes.complete_all(&core.keyspace, &mut step_allowance(core))
+            && !slice.is_over()
+        {}
     }
     for garbage in [&mut core.indexes.garbage, &mut core.queries.garbage] {
         if !garbage.is_empty() {
@@ -154,8 +165,9 @@ impl Context<'_> {
         if is_scanning && is_memory_exhausted(self.core) {
             return Err(Error::Custom("OOM The node has no memory to complete the index".into()));
         }
-        let (index, keyspace) = (self.core.indexes.edit(serial), &mut self.core.keyspace);
-        Ok(index.complete(keyspace, allowance) && index.expire(keyspace, allowance))
+        let Core { indexes, keyspace, .. } = &mut *self.core;
+        Ok(indexes.complete(serial, keyspace, allowance)
+            && indexes.edit(serial).expire(keyspace, allowance))
     }
 
     /// Runs a job for one slice.
@@ -179,7 +191,8 @@ impl Context<'_> {
         }
         let changed = &(std::mem::take(&mut job.changed) | queries.spread_changes(index));
         allowance.add(1 + UNITS_PER_CHANGE * changed.len().min(2000) as usize);
-        let is_done = job.task.advance(View { index, keyspace, changed }, allowance)?;
+        let is_done =
+            job.task.advance(View::new(indexes, job.serial, keyspace, changed), allowance)?;
         Ok(if is_done { Progress::Done } else { Progress::Paused })
     }
 
@@ -187,12 +200,17 @@ impl Context<'_> {
     pub fn check_limits(&self, job: &Job) -> Result<(), Error> {
         const MODEST_BYTES: usize = 1 << 20;
         let (config, bytes) = (&self.core.config, job.heap_bytes());
-        let timeout_ms = job.task.timeout_ms().unwrap_or(config.search_timeout_ms.into());
+        let usual_ms = u64::from(config.search_timeout_ms);
+        let is_past =
+            |limit_ms| (1..clock::now_ms().saturating_sub(job.began_ms)).contains(&limit_ms);
         let is_short = || {
-            bytes + self.core.queries.heap_bytes() > config.search_max_query_memory
+            bytes + self.core.queries.heap_bytes() > query_bytes_max(self.core)
                 || is_memory_exhausted(self.core)
         };
-        if timeout_ms > 0 && clock::now_ms().saturating_sub(job.began_ms) > timeout_ms {
+        // A query that cannot pause stops all clients, so it cannot ask for more time.
+        if is_past(job.task.timeout_ms().unwrap_or(usual_ms))
+            || !self.may_block() && is_past(usual_ms)
+        {
             Err(Error::Custom("Timeout limit was reached".into()))
         } else if bytes > MODEST_BYTES && is_short() {
             Err(Error::Custom(

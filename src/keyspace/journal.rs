@@ -107,10 +107,10 @@ impl Journal {
         self.changes.push(Change::Key { db, cause }, key);
     }
 
+    /// These changes are rare, so they need no listener. An index from a file listens only when its
+    /// scan begins, but must follow an earlier SWAPDB.
     pub(super) fn note(&mut self, change: Change) {
-        if self.has_listeners() {
-            self.changes.push(change, b"");
-        }
+        self.changes.push(change, b"");
     }
 }
 

@@ -26,6 +26,8 @@ pub struct Indexes {
     last_serial: Serial,
     /// The indexes that may lack keys, or may not know their hidden documents.
     incomplete: BTreeSet<Serial>,
+    /// By database.
+    scans: BTreeMap<usize, Scan>,
     /// The indexes that may have work for the linker.
     linking: BTreeSet<Serial>,
     /// Whether the writers of some index must wait for the linker.
@@ -34,6 +36,14 @@ pub struct Indexes {
     pub garbage: Garbage,
     /// In a cluster: the digest of the shared items that the catalog equals, if that is known.
     pub items_digest: Option<u64>,
+}
+
+/// One walk over the keys of a database, for all indexes that have waited at its beginning.
+#[derive(Default)]
+struct Scan {
+    members: BTreeSet<Serial>,
+    cursor: u64,
+    visited: usize,
 }
 
 /// Finds the indexes of a key with one lookup for each length of a prefix. Some applications have
@@ -118,6 +128,7 @@ impl Indexes {
         match self.by_name.get(name) {
             Some(&serial) if layout.extends(self.all[&serial].layout()) => {
                 self.edit(serial).extend(layout);
+                self.leave_scan(name.db, serial);
                 self.incomplete.insert(serial);
             }
             _ => {
@@ -141,6 +152,7 @@ impl Indexes {
         self.by_prefix.set(&index, false);
         self.incomplete.remove(&index.serial);
         self.linking.remove(&index.serial);
+        self.leave_scan(name.db, index.serial);
         Some(index)
     }
 
@@ -221,6 +233,7 @@ impl Indexes {
 
     /// Call this if keys come without the journal.
     pub fn scan_again(&mut self) {
+        self.scans.clear();
         self.with_all(Index::begin_scan);
     }
 
@@ -238,7 +251,7 @@ impl Indexes {
         self.catalog.is_empty() && self.garbage.is_empty()
     }
 
-    /// Whether [`Indexes::complete`] has work.
+    /// Whether [`Indexes::complete_all`] has work.
     #[inline]
     pub fn is_incomplete(&self) -> bool {
         !self.incomplete.is_empty()
@@ -255,15 +268,70 @@ impl Indexes {
         self.incomplete.iter().any(|serial| self.all[serial].is_scanning())
     }
 
-    /// Continues the scans and sweeps. Returns whether all have ended.
-    pub fn complete(&mut self, keyspace: &Keyspace, allowance: &mut Allowance) -> bool {
+    /// From 0 to 1. It is 1 only after the scan.
+    pub fn scanned_share(&self, index: &Index, keyspace: &Keyspace) -> f64 {
+        let scan = self.scans.get(&index.name.db).filter(|it| it.members.contains(&index.serial));
+        let (visited, keys) = (scan.map_or(0, |it| it.visited), keyspace.dbsize(index.name.db));
+        if index.is_scanning() { (visited as f64 / keys.max(1) as f64).min(0.99) } else { 1.0 }
+    }
+
+    /// Continues all scans and sweeps. Returns whether they have ended.
+    pub fn complete_all(&mut self, keyspace: &Keyspace, allowance: &mut Allowance) -> bool {
         while let Some(&serial) = self.incomplete.first() {
-            if !self.edit(serial).complete(keyspace, allowance) {
+            if !self.complete(serial, keyspace, allowance) {
                 return false;
             }
-            self.incomplete.remove(&serial);
         }
         true
+    }
+
+    /// The same for one index. The journal must be on.
+    pub fn complete(
+        &mut self,
+        serial: Serial,
+        keyspace: &Keyspace,
+        allowance: &mut Allowance,
+    ) -> bool {
+        while self.all[&serial].is_scanning() {
+            if allowance.is_spent() {
+                return false;
+            }
+            self.scan_bucket(self.all[&serial].name.db, keyspace, allowance);
+        }
+        let is_complete = self.edit(serial).sweep(keyspace, allowance);
+        if is_complete {
+            self.incomplete.remove(&serial);
+        }
+        is_complete
+    }
+
+    fn scan_bucket(&mut self, db: usize, keyspace: &Keyspace, allowance: &mut Allowance) {
+        let Indexes { all, by_prefix, incomplete, scans, .. } = self;
+        let scan = scans.entry(db).or_default();
+        if scan.members.is_empty() {
+            let waits = |serial: &Serial| all[serial].name.db == db && all[serial].is_scanning();
+            *scan = Scan {
+                members: incomplete.iter().copied().filter(waits).collect(),
+                ..Scan::default()
+            };
+        }
+        scan.cursor = keyspace.scan_stored(db, scan.cursor, |record| {
+            scan.visited += 1;
+            for serial in by_prefix.of_key(db, record.key()).filter(|it| scan.members.contains(it))
+            {
+                let index = all.get_mut(&serial).expect("a listed index exists");
+                index.scan_key(record.key(), keyspace, allowance);
+            }
+        });
+        allowance.spend(100);
+        if scan.cursor == 0 {
+            std::mem::take(&mut scan.members).into_iter().for_each(|it| self.edit(it).end_scan());
+        }
+    }
+
+    /// Lets an index wait for the next scan of its database.
+    fn leave_scan(&mut self, db: usize, serial: Serial) {
+        self.scans.entry(db).and_modify(|scan| _ = scan.members.remove(&serial));
     }
 
     /// Exchanges work with the linker. Returns whether some writers may go on.

@@ -39,11 +39,23 @@ impl Job {
 
 /// What a command finds when it runs again.
 pub enum Parked {
-    /// The command keeps no state.
+    /// The command begins.
     Nothing,
+    /// FT.DROPINDEX deletes the keys of this index.
+    Deletion(Serial),
     Job(Job),
     /// The encoded replies of all shards.
     Gathered(Vec<Vec<u8>>),
+}
+
+impl Parked {
+    fn heap_bytes(&self) -> usize {
+        match self {
+            Parked::Nothing | Parked::Deletion(_) => 0,
+            Parked::Job(job) => job.heap_bytes(),
+            Parked::Gathered(replies) => replies.iter().map(Vec::len).sum(),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -76,9 +88,7 @@ impl Queries {
     }
 
     pub fn park(&mut self, client: u64, parked: Parked) {
-        if let Parked::Job(job) = &parked {
-            self.job_bytes += job.heap_bytes();
-        }
+        self.job_bytes += parked.heap_bytes();
         assert!(self.parked.insert(client, parked).is_none(), "a handler takes what it has parked");
         self.queue.push_back(client);
     }
@@ -90,9 +100,7 @@ impl Queries {
 
     pub fn take(&mut self, client: u64) -> Parked {
         let parked = self.parked.remove(&client).unwrap_or(Parked::Nothing);
-        if let Parked::Job(job) = &parked {
-            self.job_bytes -= job.heap_bytes();
-        }
+        self.job_bytes -= parked.heap_bytes();
         parked
     }
 

@@ -248,9 +248,9 @@ impl EventLoop {
     }
 }
 
-/// Whether a peer has closed its side long ago, while its requests wait for another node.
+/// Whether a peer has closed its side long ago, while its requests wait for a node or a search.
 fn has_given_up(client: &Client, connection: &Connection, now_ms: u64) -> bool {
-    matches!(client.blocked, Some(Blocked::Forwarded))
+    (matches!(client.blocked, Some(Blocked::Forwarded)) || client.is_searching())
         && connection.socket.is_peer_closed()
         && client.is_idle(now_ms)
 }

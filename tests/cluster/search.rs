@@ -64,6 +64,9 @@ fn any_node_reads_a_cursor_and_drops_an_index() {
         }
     }
     assert!(rows > 4 && rows == figure(&mut clients[0], "hash", "num_docs"));
+    let mut ordinary = members[1].connect();
+    ordinary.send_raw(b"CLIENT REPLY SKIP\r\nFT.ALIASADD other hash\r\n");
+    assert_eq!(figure(&mut ordinary, "other", "num_docs"), rows);
     let mut client = plain(&members[1], "0");
     compare_with_scan(&mut client);
     let left = (client.run("DBSIZE").int() - rows).to_string();
@@ -90,6 +93,10 @@ fn a_missing_shard_is_an_error() {
     create_indexes(&mut members[0].connect());
     members[2].stop();
     dialogue(&mut members[0].connect(), &[("FT.SEARCH hash *", "(error) CLUSTERDOWN")]);
+    // Without the majority, the keys can go, and the indexes cannot.
+    members[1].stop();
+    wait_until("the failure", || members[0].cluster_info("cluster_state") == "fail");
+    dialogue(&mut members[0].connect(), &[("FLUSHALL", "OK"), ("FT._LIST", "hash")]);
 }
 
 #[test]

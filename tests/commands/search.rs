@@ -278,3 +278,95 @@ fn an_index_counts_as_memory_until_its_keys_are_gone() {
     client.load_lines(5000, |n| format!("DEL book:{n}")).unwrap();
     wait_until("free memory", || number(&mut client, "used_memory") < empty + 400_000);
 }
+
+#[test]
+fn all_definitions_survive_both_kinds_of_rewrite() {
+    for has_preamble in ["yes", "no"] {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = [("appendonly", "yes"), ("aof-use-rdb-preamble", has_preamble)];
+        let node = Node::with(config_in(dir.path(), &settings));
+        let mut client = await_load(&node);
+        dialogue(
+            &mut client,
+            &[
+                (BOOKS, "OK"),
+                ("HSET book:1 note hound", "1"),
+                ("FT.ALIASADD shelf books", "OK"),
+                ("FT.SYNUPDATE shelf pets SKIPINITIALSCAN", "(error) ERR wrong number"),
+                ("FT.SYNUPDATE shelf pets dog hound", "OK"),
+                ("FT.ALTER shelf SCHEMA ADD note TEXT", "OK"),
+                ("FT.DICTADD words a b", "2"),
+                ("BGREWRITEAOF", "started"),
+            ],
+        );
+        wait_for_rewrite(&mut client);
+        client.run("SWAPDB 0 1");
+        node.stop();
+        dialogue(
+            &mut await_load(&Node::with(config_in(dir.path(), &settings))),
+            &[
+                ("SELECT 1", "OK"),
+                ("FT.SEARCH shelf dog NOCONTENT", "[1, book:1]"),
+                ("FT.DICTDUMP words", "[a, b]"),
+            ],
+        );
+    }
+}
+
+#[test]
+fn a_deletion_stays_with_its_index() {
+    let (node, mut client) = shelf(2000);
+    dialogue(
+        &mut client,
+        &[
+            ("FT.CREATE films PREFIX 1 film: SCHEMA title TEXT", "OK"),
+            ("FT.ALIASADD old books", "OK"),
+        ],
+    );
+    let mut deleter = node.connect();
+    client.run("CLIENT PAUSE 100000 WRITE");
+    deleter.send_line("FT.DROPINDEX old DD");
+    wait_until("the request", || field(&mut client, "blocked_clients") == "1");
+    // The search takes some turns, and fewer than the deletion.
+    client.send_raw(b"CLIENT UNPAUSE\r\nFT.SEARCH films dog\r\nFT.ALIASUPDATE old films\r\n");
+    assert!(deleter.read().error().contains("another index"));
+    assert_eq!(deleter.run("EXISTS film:1").int(), 1);
+}
+
+#[test]
+fn a_search_ends_although_its_page_keeps_changing() {
+    let (node, mut writer) = shelf(10);
+    writer.load_lines(10, |n| format!("HSET book:{n} text {}", "x".repeat(50_000))).unwrap();
+    let mut reader = node.connect();
+    let asked = std::thread::spawn(move || reader.run("FT.SEARCH books dog TIMEOUT 0"));
+    while !asked.is_finished() {
+        writer.load_lines(1000, |n| format!("HINCRBY book:{} reads 1", n % 10)).unwrap();
+    }
+    assert_eq!(asked.join().unwrap().items().len(), 21);
+}
+
+#[cfg(feature = "jemalloc")]
+#[test]
+fn cursors_evict_no_keys() {
+    let (_node, mut client) = library(&[("maxmemory-policy", "allkeys-lru")]);
+    client.load_lines(40, |n| format!("HSET book:{n} text {}", "x".repeat(20_000))).unwrap();
+    let limit = crate::common::number(&mut client, "used_memory") + 3_000_000;
+    client.run(&format!("CONFIG SET maxmemory {limit}"));
+    let request = "FT.AGGREGATE books * LOAD 1 text SORTBY 1 @text MAX 99 WITHCURSOR COUNT 1";
+    assert!((0..20).any(|_| client.run(request).is_error()));
+    assert_eq!(client.run("DBSIZE").int(), 41);
+}
+
+#[test]
+fn a_costly_path_is_an_error() {
+    let (_node, mut client) = library(&[]);
+    dialogue(
+        &mut client,
+        &[
+            ("FT.CREATE j ON JSON SCHEMA $.n NUMERIC", "OK"),
+            (&format!("JSON.SET k $ [{}1]", "1,".repeat(600)), "OK"),
+            ("FT.SEARCH j * RETURN 1 $[?count($.*)<1]", "(error) ERR"),
+            ("FT.AGGREGATE j * LOAD 1 $[?count($.*)<1]", "(error) ERR"),
+        ],
+    );
+}

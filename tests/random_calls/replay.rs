@@ -227,10 +227,13 @@ impl Run {
         // PFCOUNT writes its result into the key.
         let writes =
             |command: &&Command| command.flags.intersects(Flags::WRITE | Flags::EDITS_READ_KEYS);
+        // Their syntax says too little for valid calls. `tests/commands/search.rs` replays them.
+        let is_search = |it: &&Command| it.group == Group::Search;
         let is_for_slots =
             |it: &&Command| matches!(it.full_name, "cluster|flushslot" | "trimslots");
-        let commands: Vec<_> =
-            crate::commands().filter(|it| writes(it) && !is_for_slots(it)).collect();
+        let commands: Vec<_> = crate::commands()
+            .filter(|it| writes(it) && !is_for_slots(it) && !is_search(it))
+            .collect();
         let blocking = commands.iter().filter(|command| command.flags.contains(Flags::BLOCKING));
         let goals = commands.iter().map(|command| (command.full_name, Goal::ChangesData));
         let open_goals = goals.chain(blocking.map(|it| (it.full_name, Goal::IsWoken))).collect();

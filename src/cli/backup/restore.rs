@@ -66,6 +66,7 @@ struct Backup {
     libraries: Vec<Vec<u8>>,
     /// The commands that create each index, alias and dictionary.
     definitions: BTreeMap<catalog::Name, Vec<OwnedArgs>>,
+    lost_indexes: BTreeSet<String>,
     databases: BTreeSet<u64>,
 }
 
@@ -77,12 +78,14 @@ impl Backup {
         };
         let (mut libraries, mut databases) = (Vec::new(), BTreeSet::new());
         let (mut occupied, mut definitions) = (SlotSet::default(), BTreeMap::new());
+        let mut lost_indexes = BTreeSet::new();
         for path in &paths {
             let earlier = occupied.clone();
             snapshot::read(path, &mut |content| {
                 match content {
                     Content::Library(code) if libraries.iter().any(|it| it == code) => {}
                     Content::Library(code) => libraries.push(code.to_vec()),
+                    Content::ForeignIndexes(names) => lost_indexes.extend(names),
                     Content::Definition(name, text) => {
                         let commands = Layout::of_entry(&name, text).and(name.commands(text));
                         databases.insert(name.db as u64);
@@ -100,7 +103,7 @@ impl Backup {
                 Ok(())
             })?;
         }
-        Ok(Backup { paths, items, libraries, definitions, databases })
+        Ok(Backup { paths, items, libraries, definitions, lost_indexes, databases })
     }
 
     /// The names and the values.
@@ -123,6 +126,9 @@ impl Backup {
         let (keys, expired, libraries) = (tally.outliving(0), tally.expired, self.libraries.len());
         let mut report =
             format!("Restored (keys: {keys}, already expired: {expired}, libraries: {libraries}).");
+        for name in &self.lost_indexes {
+            report += &format!("\nThe index {name} of another server was left out. See FT.CREATE.");
+        }
         if options.backup.restores_directives {
             self.write_directives(target)?;
         } else if self.items_of(Kind::Directive).next().is_some() {

@@ -15,6 +15,8 @@ use crate::search::{catalog, saving};
 
 pub(super) enum Content<'a> {
     Library(&'a [u8]),
+    /// The names of indexes of Redis or Valkey, which cannot be restored.
+    ForeignIndexes(Vec<String>),
     /// An entry of the catalog of indexes, with its text.
     Definition(catalog::Name, &'a [u8]),
     Key {
@@ -94,7 +96,7 @@ pub(super) fn read(path: &Path, visit: &mut dyn FnMut(Content<'_>) -> Result<()>
             Ok(Item::UnsupportedKey { key, type_name, .. }) => {
                 break Unsupported::key(db, key, type_name);
             }
-            Ok(Item::ForeignIndexes(_)) => {}
+            Ok(Item::ForeignIndexes(names)) => visit(Content::ForeignIndexes(names))?,
             Ok(Item::ModuleAux { id, .. }) => break Unsupported::ModuleData(module_name(id)),
             Ok(Item::End(_)) => return Ok(()),
             Err(damage) => return Err(at(path)(reader.cause(damage))),

@@ -149,18 +149,26 @@ fn delete_documents(ctx: &mut Context<'_>) -> Result<bool, Error> {
     let parked = ctx.core.queries.take(ctx.client.id.0);
     let serial = find_index(ctx, 1, Access::all())?;
     let fingerprint = index_of(ctx.core, serial).layout().fingerprint;
-    if let Parked::Gathered(replies) = parked {
-        return parts_of(replies, Some(fingerprint), missing_index(ctx, 1)).map(|_| true);
-    } else if ctx.core.keyspace.is_cluster() && !ctx.may_block() {
-        return Err(Error::err(sharing::NOT_ALONE));
-    } else if ctx.is_entry() {
+    match parked {
+        Parked::Gathered(replies) => {
+            return parts_of(replies, Some(fingerprint), missing_index(ctx, 1)).map(|_| true);
+        }
+        Parked::Deletion(begun) if begun != serial => {
+            return Err(Error::err("The name has passed to another index. Some keys are deleted"));
+        }
+        Parked::Nothing if ctx.core.keyspace.is_cluster() && !ctx.is_shard() => {
+            sharing::check_ready(ctx, sharing::slot_of_db(ctx.core, ctx.client.db))?;
+        }
+        _ => {}
+    }
+    if ctx.is_entry() {
         return ctx.ask_shards().map(|()| false);
     }
     match ctx
         .in_slice(&mut |ctx, allowance| delete_some(ctx, serial, allowance).transpose())
         .transpose()?
     {
-        None => ctx.pause(Parked::Nothing),
+        None => ctx.pause(Parked::Deletion(serial)),
         Some(()) if !ctx.is_shard() => return Ok(true),
         Some(()) => {
             ctx.begin_part(fingerprint);
@@ -211,7 +219,7 @@ pub fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// Runs FLUSHDB, or FLUSHALL if `db` is `None`, and drops the entries of the emptied databases.
 ///
 /// In a cluster, only the primary that changes the definitions of a database drops them. That
-/// needs other nodes, so they stay after a flush in a transaction or a script.
+/// needs other nodes, so they stay without a majority, and in a transaction or a script.
 pub fn flush_with_catalog(
     ctx: &mut Context<'_>,
     db: Option<usize>,
@@ -220,16 +228,10 @@ pub fn flush_with_catalog(
     prepare(ctx.core, Some(ctx.client));
     let is_cluster = ctx.core.keyspace.is_cluster();
     let slot = |name: &Name| sharing::slot_of_db(ctx.core, name.db);
-    let is_own = |name: &Name| {
-        ctx.core
-            .cluster
-            .as_ref()
-            .is_some_and(|it| it.slots().owner(slot(name)) == Some(it.myself()))
-    };
+    let may_drop = |name: &&Name| !is_cluster || sharing::check_ready(ctx, slot(name)).is_ok();
     let names = ctx.core.indexes.catalog().iter().map(|(name, _)| name);
     let flushed = names.filter(|name| db.is_none_or(|db| db == name.db));
-    let dropped: Vec<Name> =
-        flushed.filter(|it| !is_cluster || ctx.may_block() && is_own(it)).cloned().collect();
+    let dropped: Vec<Name> = flushed.filter(may_drop).cloned().collect();
     if is_cluster && let Some(slot) = dropped.first().map(slot) {
         return sharing::run_for_slot(ctx, slot, |ctx, out| {
             flush(ctx);
@@ -296,7 +298,8 @@ pub fn synupdate(ctx: &mut Context<'_>) -> Result<(), Error> {
     change(ctx, |ctx| {
         let (name, mut terms) = (index_name(ctx, 1)?, ctx.cursor(3));
         // Queries apply the synonyms, so they need no scan.
-        terms.take_word("SKIPINITIALSCAN");
+        while terms.take_word("SKIPINITIALSCAN") {}
+        terms.peek().ok_or_else(|| Error::WrongArity(ctx.command.full_name.into()))?;
         let words = ctx.args.iter_from(2).take(1).chain(ctx.args.iter_from(terms.position()));
         let (update, mut text) = (name.command(SYNUPDATE, words), text_of(ctx, &name).to_vec());
         // Many applications send their synonyms at each start.

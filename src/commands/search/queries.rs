@@ -6,7 +6,7 @@ use crate::base::numbers::parse_u64;
 use crate::clients::client::ClientFlags;
 use crate::cluster::{NodeId, NodeIndex};
 use crate::core::Core;
-use crate::dispatch::searching::{Progress, parts_of};
+use crate::dispatch::searching::{Progress, parts_of, query_bytes_max};
 use crate::dispatch::{Context, one_server};
 use crate::io::clock;
 use crate::resp::Error;
@@ -64,7 +64,7 @@ fn explanation(ctx: &mut Context<'_>) -> Result<String, Error> {
 fn run(ctx: &mut Context<'_>, begin: Begin) -> Result<(), Error> {
     match ctx.core.queries.take(ctx.client.id.0) {
         Parked::Job(job) => resume(ctx, job, Some(begin)),
-        Parked::Nothing => start(ctx, begin, clock::now_ms()),
+        Parked::Nothing | Parked::Deletion(_) => start(ctx, begin, clock::now_ms()),
         Parked::Gathered(replies) => {
             let serial = find_index(ctx, 1, Access::READ);
             let own = ctx.core.indexes.find(ctx.client.db, ctx.args.at(1));
@@ -155,10 +155,10 @@ fn reply(ctx: &mut Context<'_>, mut job: Job) -> Result<(), Error> {
         }
         ctx.client.reply.array(2);
     }
-    let (index, keyspace) = (index_of(ctx.core, job.serial), &ctx.core.keyspace);
+    let Core { indexes, keyspace, .. } = &*ctx.core;
     let (protocol, out) = (ctx.client.search_protocol(), &mut ctx.client.reply);
     let usual = std::mem::replace(&mut out.protocol, protocol);
-    job.task.reply(View { index, keyspace, changed: &DocSet::new() }, out);
+    job.task.reply(View::new(indexes, job.serial, keyspace, &DocSet::new()), out);
     out.protocol = usual;
     let cursor = job.task.cursor().map(|it| (if it.has_ended { 0 } else { it.id }, it.idle_ms_max));
     cursor.iter().for_each(|&(id, _)| out.int(id as i64));
@@ -178,7 +178,7 @@ fn node_bits(id: &NodeId) -> u64 {
 }
 
 fn new_cursor_id(core: &mut Core, serial: Serial) -> Result<u64, Error> {
-    let is_full = core.queries.heap_bytes() > core.config.search_max_query_memory;
+    let is_full = core.queries.heap_bytes() > query_bytes_max(core);
     if is_full || core.queries.cursors_of(serial) >= info::CURSORS_MAX {
         return Err(error("Too many cursors allocated for index"));
     }

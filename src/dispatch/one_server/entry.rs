@@ -237,8 +237,8 @@ fn awaits_feeds(core: &mut Core, client: &Client, command: &Command, args: Args<
 
 pub(super) fn after_local_run(core: &mut Core, client: &mut Client, request: &Request<'_>) {
     let (Some(entry), Some(cluster)) = (request.entry, &core.cluster) else { return };
-    if core.forwarding.has_round(client) && !client.is_searching() {
-        return execute::end_request(client, Some(entry));
+    if core.forwarding.has_round(client) {
+        return;
     }
     let may_write = Flags::WRITE | Flags::RUNS_SCRIPT | Flags::RUNS_QUEUE;
     if entry.command.flags.intersects(may_write) && cluster.me().is_primary() {

@@ -37,7 +37,7 @@ pub fn write(core: &Core, shows_names: bool, sheet: &mut Sheet) {
     family("documents", Kind::Gauge, "Indexed keys", &|it| it.visible_count() as f64);
     family("memory_bytes", Kind::Gauge, "Estimated memory", &|it| it.heap_bytes() as f64);
     family("scanned_ratio", Kind::Gauge, "Queries wait until this is 1", &|it| {
-        it.scanned_share(&core.keyspace)
+        core.indexes.scanned_share(it, &core.keyspace)
     });
     family("vector_backlog", Kind::Gauge, "Changes that the graphs lack", &|it| {
         it.vectors.backlog() as f64

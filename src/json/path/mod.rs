@@ -118,9 +118,15 @@ impl Path {
     /// Returns the values in the order of RFC 9535. A value may appear several times. The only
     /// error is [`Error::TooCostly`].
     pub fn select<'a>(&self, root: Node<'a>) -> Result<Vec<Node<'a>>, Error> {
+        self.select_counting(root).map(|(found, _)| found)
+    }
+
+    /// Also returns the number of steps. A step is about the visit of one value.
+    pub fn select_counting<'a>(&self, root: Node<'a>) -> Result<(Vec<Node<'a>>, usize), Error> {
         let mut found = Vec::new();
-        select::each(&self.segments, root, self.is_limited, &mut |_, node| found.push(node))?;
-        Ok(found)
+        let steps =
+            select::each(&self.segments, root, self.is_limited, &mut |_, node| found.push(node))?;
+        Ok((found, steps))
     }
 
     /// Works like [`Path::select`], but returns each value once, and with its place.

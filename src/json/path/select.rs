@@ -28,13 +28,13 @@ fn spend(left: &mut usize, amount: usize) -> Walked {
     Ok(())
 }
 
-/// Passes each value with its place to `found`.
+/// Passes each value with its place to `found`. Returns the number of steps.
 pub(super) fn each<'a>(
     segments: &[Segment],
     root: Node<'a>,
     is_limited: bool,
     found: &mut dyn FnMut(&[usize], Node<'a>),
-) -> Result<(), Error> {
+) -> Result<usize, Error> {
     let size = if is_limited { root.bytes() + BYTES_GRANTED } else { usize::MAX };
     let (mut values_left, mut bytes_left) = (size, size.saturating_mul(RESULT_BYTES_PER_BYTE));
     let steps_left = size.saturating_mul(STEPS_PER_BYTE);
@@ -43,7 +43,7 @@ pub(super) fn each<'a>(
         found(place, node);
         spend(&mut values_left, 1).and(spend(&mut bytes_left, node.bytes() + size_of_val(place)))
     });
-    walked.map_err(|Exhausted| Error::TooCostly)
+    walked.map(|()| steps_left - walk.steps_left).map_err(|Exhausted| Error::TooCostly)
 }
 
 struct Walk<'a> {

@@ -10,6 +10,9 @@ use crate::search::schema::{Definition, KeyType, Kind};
 use crate::search::value::Value;
 use crate::value::Record;
 
+/// Each write copies the values of these fields.
+const FILTER_INPUTS_MAX: usize = 32;
+
 pub struct Layout {
     pub definition: Definition,
     /// The hash of the entry's text. Nodes compare it before they merge their results.
@@ -56,12 +59,19 @@ impl Layout {
     }
 
     fn parse_filter(&self, text: &[u8]) -> Result<(Expression, Vec<Property>), Error> {
-        let mut inputs = Vec::new();
-        let expression = Expression::parse(text, &Params::new(), &mut |name| {
-            inputs.push(self.property(name));
-            Ok(inputs.len() - 1)
+        let mut names: Vec<Vec<u8>> = Vec::new();
+        let expression = Expression::parse(text, &Params::new(), &mut |name| match names
+            .iter()
+            .position(|known| known == name)
+        {
+            Some(at) => Ok(at),
+            None if names.len() == FILTER_INPUTS_MAX => Err(error("Too many fields in FILTER")),
+            None => {
+                names.push(name.to_vec());
+                Ok(names.len() - 1)
+            }
         })?;
-        Ok((expression, inputs))
+        Ok((expression, names.iter().map(|name| self.property(name)).collect()))
     }
 
     pub fn prefixes(&self) -> impl Iterator<Item = &[u8]> {

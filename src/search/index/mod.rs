@@ -1,6 +1,6 @@
 //! One index. It is derived from the keys of its database, and never changes them by itself.
 //!
-//! Invariant: after [`Index::complete`] and [`Index::expire`] have returned true, the index has
+//! Invariant: after its scan, its sweep and [`Index::expire`] have ended, the index has
 //! exactly the keys that a reader can see, as they are now. All ways into the index end in
 //! `read_key`, which needs no knowledge of the change.
 //!
@@ -21,7 +21,7 @@ use std::sync::Arc;
 
 use self::documents::{Documents, NEVER};
 pub use self::layout::Layout;
-pub use self::source::{Form, Property, Source};
+pub use self::source::{Form, Loader, Property, Source};
 use self::vector_fields::VectorFields;
 use super::catalog::Name;
 use super::postings::Postings;
@@ -51,7 +51,7 @@ pub struct Index {
     pub failures: Failures,
     /// The documents in hidden slots.
     hidden: DocSet,
-    scan: Option<Scan>,
+    is_scanning: bool,
     /// The next document whose slot may have been hidden or shown.
     sweep: Option<DocId>,
     lapsed: Lapsed,
@@ -68,12 +68,6 @@ pub struct Index {
 pub struct Failures {
     pub count: u64,
     pub last: Option<(Box<[u8]>, Error)>,
-}
-
-#[derive(Clone, Copy, Default)]
-struct Scan {
-    cursor: u64,
-    visited: usize,
 }
 
 /// Keys in which something has expired, on a node that may not remove it. If the clock goes back,
@@ -97,7 +91,7 @@ impl Index {
             vectors,
             failures: Failures::default(),
             hidden: DocSet::new(),
-            scan: Some(Scan::default()),
+            is_scanning: true,
             sweep: None,
             lapsed: Lapsed::default(),
             version: 0,
@@ -177,6 +171,11 @@ impl Index {
         self.vectors.charge(backlog);
     }
 
+    /// Takes a key that a scan has found.
+    pub(super) fn scan_key(&mut self, key: &[u8], keyspace: &Keyspace, allowance: &mut Allowance) {
+        allowance.spend(self.read_key(key, keyspace, AS_STORED));
+    }
+
     /// Makes the index agree with a key at the time `clock_ms`. Returns the units of work.
     fn read_key(&mut self, key: &[u8], keyspace: &Keyspace, clock_ms: i64) -> usize {
         let (db, hashed, known) = (self.name.db, keyspace.key(key), self.documents.find(key));
@@ -231,12 +230,12 @@ impl Index {
 /// Work in steps.
 impl Index {
     pub(super) fn begin_scan(&mut self) {
-        self.scan = Some(Scan::default());
+        self.is_scanning = true;
     }
 
     /// Also serves SKIPINITIALSCAN.
     pub fn end_scan(&mut self) {
-        (self.scan, self.epoch) = (None, self.epoch + 1);
+        (self.is_scanning, self.epoch) = (false, self.epoch + 1);
         self.vectors.iter_mut().for_each(VectorIndex::end_load);
     }
 
@@ -245,25 +244,18 @@ impl Index {
     }
 
     pub fn is_scanning(&self) -> bool {
-        self.scan.is_some()
+        self.is_scanning
     }
 
-    /// From 0 to 1. It is 1 only after the scan.
-    pub fn scanned_share(&self, keyspace: &Keyspace) -> f64 {
-        let keys = keyspace.dbsize(self.name.db).max(1) as f64;
-        self.scan.map_or(1.0, |scan| (scan.visited as f64 / keys).min(0.99))
-    }
-
-    /// Continues the sweep and the scan. Returns whether both have ended. The journal must be on.
-    pub fn complete(&mut self, keyspace: &Keyspace, allowance: &mut Allowance) -> bool {
-        loop {
-            match (self.sweep, self.scan) {
-                (None, None) => return true,
-                _ if allowance.is_spent() => return false,
-                (Some(first), _) => self.sweep_from(first, keyspace, allowance),
-                (None, Some(scan)) => self.scan_bucket(scan, keyspace, allowance),
-            }
+    /// Continues the search for documents whose slots are hidden or shown. Returns whether it has
+    /// ended.
+    pub(super) fn sweep(&mut self, keyspace: &Keyspace, allowance: &mut Allowance) -> bool {
+        while !allowance.is_spent()
+            && let Some(first) = self.sweep
+        {
+            self.sweep_from(first, keyspace, allowance);
         }
+        self.sweep.is_none()
     }
 
     fn sweep_from(&mut self, first: DocId, keyspace: &Keyspace, allowance: &mut Allowance) {
@@ -274,17 +266,6 @@ impl Index {
         }
         self.sweep = ids.last().map(|last| last + 1);
         allowance.spend(2 * ids.len());
-    }
-
-    fn scan_bucket(&mut self, mut scan: Scan, keyspace: &Keyspace, allowance: &mut Allowance) {
-        scan.cursor = keyspace.scan_stored(self.name.db, scan.cursor, |record| {
-            scan.visited += 1;
-            if self.layout.has_prefix_of(record.key()) {
-                allowance.spend(self.read_key(record.key(), keyspace, AS_STORED));
-            }
-        });
-        allowance.spend(50 + self.layout.definition.prefixes.len());
-        if scan.cursor == 0 { self.end_scan() } else { self.scan = Some(scan) }
     }
 
     /// Takes out what has expired, before a query. Like any reader, this removes it from the keys

@@ -14,8 +14,13 @@ use crate::search::schema::arguments::{error, shown};
 use crate::search::schema::{Field, KeyType, Kind, Language};
 use crate::search::value::Value;
 use crate::search::vectors::Spec;
+use crate::search::work::Allowance;
 use crate::value::hash::Live;
 use crate::value::{Record, ValueRef};
+
+const ROW_BYTES_MAX: usize = 64 << 20;
+/// For all JSON paths of a row, in a small document.
+const ROW_STEPS_MAX: usize = 100_000;
 
 /// Where a key has a value.
 #[derive(Clone)]
@@ -75,6 +80,7 @@ impl<'a> Source<'a> {
         Some(Source { key: record.key(), body })
     }
 
+    /// For a property that the definition names. Those of a request need a [`Loader`].
     pub fn load(self, property: &Property, form: Form) -> Value {
         match (&property.locator, self.body) {
             (Locator::Key, _) => Value::Text(self.key.into()),
@@ -169,6 +175,43 @@ impl<'a> Source<'a> {
             _ => unreachable!("the locator of a field fits the type of the index"),
         }
         blobs.iter().try_for_each(|blob| spec.check(blob)).map(|()| blobs)
+    }
+}
+
+/// Loads the values of one row. A request can name one long value or one costly path many times, so
+/// the row has limits.
+pub struct Loader<'a> {
+    pub source: Source<'a>,
+    bytes: usize,
+    steps: usize,
+}
+
+impl<'a> Loader<'a> {
+    pub fn new(source: Source<'a>) -> Self {
+        Loader { source, bytes: 0, steps: 0 }
+    }
+
+    pub fn load(
+        &mut self,
+        property: &Property,
+        form: Form,
+        allowance: &mut Allowance,
+    ) -> Result<Value, Error> {
+        let value = match (&property.locator, self.source.body) {
+            (Locator::Path(path), Body::Json(root)) => {
+                let (nodes, steps) = path.select_counting(root)?;
+                allowance.spend(4 * steps);
+                self.steps += steps;
+                if self.steps > ROW_STEPS_MAX + 16 * root.bytes() {
+                    return Err(json::Error::TooCostly.into());
+                }
+                json_value(&nodes, form)
+            }
+            _ => self.source.load(property, form),
+        };
+        allowance.spend(20 + value.heap_bytes() / 8);
+        self.bytes += value.heap_bytes();
+        if self.bytes > ROW_BYTES_MAX { Err(Error::err("A row is too large")) } else { Ok(value) }
     }
 }
 

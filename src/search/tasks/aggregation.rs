@@ -7,13 +7,13 @@ use roaring::bitmap::IntoIter;
 
 use super::best::Hit;
 use super::ranking::{Order, Ranking, SortKey};
-use super::rows::ROW_BYTES_MAX;
+
 use super::selection::{LOOKUP_UNITS, Selection};
 use super::{Batches, CommonOptions, NO_VALUES, Role, Setup, Task, View, write_results};
 use crate::resp::{Cursor, Error, Protocol, Reply};
 use crate::search::aggregate::{self, Pipeline, Poll, Row, Steps};
 use crate::search::expression::MATCHED_TERMS;
-use crate::search::index::{Form, Layout, Property};
+use crate::search::index::{Form, Layout, Loader, Property};
 use crate::search::query::{Query, Scorer};
 use crate::search::schema::arguments::count;
 use crate::search::schema::text::{fold, term_of};
@@ -269,8 +269,8 @@ impl Reader {
     }
 
     fn read(&self, view: View<'_>, hit: Hit, allowance: &mut Allowance) -> Result<Row, Error> {
-        let (mut row, mut bytes) = (Row::new(Vec::with_capacity(self.inputs.len())), 0);
-        let source = std::cell::LazyCell::new(|| view.source(hit.id));
+        let mut row = Row::new(Vec::with_capacity(self.inputs.len()));
+        let (mut loader, new_loader) = (None, || Loader::new(view.source(hit.id)));
         for input in &self.inputs {
             let value = match input {
                 Input::Score => Value::Number(hit.score),
@@ -281,23 +281,22 @@ impl Reader {
                 Input::Number(field) => {
                     view.index.postings.number(*field, hit.id).map_or(Value::Missing, Value::Number)
                 }
-                Input::Property { property, is_folded } => match source.load(property, self.form) {
+                Input::Property { property, is_folded } => match loader
+                    .get_or_insert_with(new_loader)
+                    .load(property, self.form, allowance)?
+                {
                     Value::Text(text) if *is_folded => Value::text(&fold(&text)),
                     value => value,
                 },
             };
-            bytes += value.heap_bytes();
-            if bytes > ROW_BYTES_MAX {
-                return Err(Error::err("A row is too large. Name fewer fields in LOAD"));
-            }
             row.values.push(value);
         }
         if self.loads_all {
-            source.for_each_pair(self.form, &mut |name, text| {
+            view.source(hit.id).for_each_pair(self.form, &mut |name, text| {
                 row.named.push((name.into(), Value::text(text)))
             });
         }
-        allowance.spend(LOOKUP_UNITS * self.inputs.len());
+        allowance.spend(LOOKUP_UNITS);
         Ok(row)
     }
 

@@ -56,7 +56,7 @@ pub fn begin(args: Cursor<'_>, setup: Setup<'_>) -> Result<Box<dyn Task>, Error>
 impl Census for Info {
     fn count(
         &mut self,
-        View { index, keyspace, .. }: View,
+        View { indexes, index, keyspace, .. }: View,
         sums: &mut Sums,
         _: &mut Allowance,
     ) -> bool {
@@ -81,7 +81,7 @@ impl Census for Info {
         ] {
             sums.add(name.as_bytes(), number as f64);
         }
-        sums.add(b"scanned", index.scanned_share(keyspace));
+        sums.add(b"scanned", indexes.scanned_share(index, keyspace));
         if let Some((key, error)) = &index.failures.last {
             let error = error.to_string().replace('\0', " ");
             sums.add(&[FAILURE, error.as_bytes(), b"\0", key].concat(), 1.0);

@@ -27,12 +27,12 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use super::catalog::Catalog;
-use super::index::{Index, Source};
+use super::index::{Index, Serial, Source};
 use super::query::Options;
 use super::schema::arguments::{count, error, shown};
 use super::value::Value;
 use super::work::Allowance;
-use super::{DocId, DocSet, Queries};
+use super::{DocId, DocSet, Indexes, Queries};
 use crate::keyspace::Keyspace;
 use crate::resp::{Cursor, Error, Protocol, Reply};
 
@@ -137,13 +137,28 @@ fn decode_text(input: &mut &[u8]) -> Option<Arc<[u8]>> {
 /// An index that agrees with the keys, during one step.
 #[derive(Clone, Copy)]
 pub struct View<'a> {
-    pub index: &'a Index,
-    pub keyspace: &'a Keyspace,
+    indexes: &'a Indexes,
+    index: &'a Index,
+    keyspace: &'a Keyspace,
     /// The documents that have changed since the last step.
-    pub changed: &'a DocSet,
+    changed: &'a DocSet,
 }
 
 impl<'a> View<'a> {
+    pub fn new(
+        indexes: &'a Indexes,
+        serial: Serial,
+        keyspace: &'a Keyspace,
+        changed: &'a DocSet,
+    ) -> Self {
+        View {
+            indexes,
+            index: indexes.get(serial).expect("the job fits its index"),
+            keyspace,
+            changed,
+        }
+    }
+
     fn is_sharded(self) -> bool {
         self.keyspace.slot_of_db(self.index.name.db).is_none()
     }

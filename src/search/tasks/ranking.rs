@@ -7,7 +7,7 @@ use roaring::bitmap::IntoIter;
 use super::View;
 use super::best::{Best, Hit, Rank, Tie};
 use super::selection::{LOOKUP_UNITS, Selection};
-use crate::search::index::{Form, Layout, Property};
+use crate::search::index::{Form, Layout, Loader, Property};
 use crate::search::query::{Policy, Scorer};
 use crate::search::schema::text::fold;
 use crate::search::schema::{Field, FieldFlags, Kind};
@@ -70,8 +70,11 @@ impl Order {
                 view.index.postings.number(*field, hit.id).map_or(Value::Missing, Value::Number)
             }
             SortKey::Property { property, ignores_case } => {
-                let value = view.source(hit.id).load(property, Form::Typed);
-                allowance.spend(LOOKUP_UNITS + value.heap_bytes() / 8);
+                allowance.spend(LOOKUP_UNITS);
+                let source = view.source(hit.id);
+                // The index has accepted this value, so the limits of a row do not apply.
+                let charged = Loader::new(source).load(property, Form::Typed, allowance);
+                let value = charged.unwrap_or_else(|_| source.load(property, Form::Typed));
                 match value {
                     Value::Text(text) if *ignores_case => Value::Text(fold(&text).into()),
                     value => value,

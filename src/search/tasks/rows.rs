@@ -7,7 +7,7 @@ use super::selection::{LOOKUP_UNITS, Selection};
 use super::{NO_VALUES, View};
 use crate::resp::{Cursor, Error, Protocol, Reply};
 use crate::search::highlight::Highlighter;
-use crate::search::index::{Form, Layout, Property};
+use crate::search::index::{Form, Layout, Loader, Property};
 use crate::search::schema::arguments::{error, list};
 use crate::search::schema::{FIELDS_MAX, KeyType};
 use crate::search::value::Value;
@@ -127,7 +127,12 @@ impl RowFormat {
             .sum()
     }
 
-    pub fn write(&self, row: Row<'_>, out: &mut Reply, allowance: &mut Allowance) {
+    pub fn write(
+        &self,
+        row: Row<'_>,
+        out: &mut Reply,
+        allowance: &mut Allowance,
+    ) -> Result<(), Error> {
         let (Row { hit, view, .. }, is_map) = (row, out.protocol == Protocol::Resp3);
         let begins = |out: &mut Reply, name, is_shown| {
             if is_map && is_shown {
@@ -151,27 +156,34 @@ impl RowFormat {
             write_sort_key(row.sort_key, out);
         }
         if begins(out, "extra_attributes", !self.options.lacks_content) {
-            self.write_content(row, out, allowance);
+            self.write_content(row, out, allowance)?;
         }
         if is_map {
             out.raw(NO_VALUES);
         }
+        Ok(())
     }
 
-    fn write_content(&self, row: Row<'_>, out: &mut Reply, allowance: &mut Allowance) {
-        let (source, definition) =
-            (row.view.source(row.hit.id), &row.view.index.layout().definition);
+    fn write_content(
+        &self,
+        row: Row<'_>,
+        out: &mut Reply,
+        allowance: &mut Allowance,
+    ) -> Result<(), Error> {
+        let mut loader = Loader::new(row.view.source(row.hit.id));
+        let definition = &row.view.index.layout().definition;
         let (map, mut count) = (out.map_deferred(), 0);
-        allowance.spend(LOOKUP_UNITS * (1 + self.columns.len()));
+        allowance.spend(LOOKUP_UNITS);
         for (name, column) in &self.columns {
             let (value, field) = match column {
                 Column::Distance(nth) => {
                     (row.selection.targets[*nth].distance(row.view, row.hit.id, allowance), None)
                 }
-                Column::Property(property, field) => (source.load(property, self.form), *field),
+                Column::Property(property, field) => {
+                    (loader.load(property, self.form, allowance)?, *field)
+                }
             };
-            // The caller refuses a row that has grown too long.
-            if matches!(value, Value::Missing) || out.output.pending() > ROW_BYTES_MAX {
+            if matches!(value, Value::Missing) {
                 continue;
             }
             count += 1;
@@ -182,7 +194,7 @@ impl RowFormat {
             }
         }
         if self.options.returned.is_none() {
-            source.for_each_pair(self.form, &mut |name, text| {
+            loader.source.for_each_pair(self.form, &mut |name, text| {
                 let is_payload = definition.payload_field.as_deref() == Some(name);
                 if !is_payload && self.columns.iter().all(|(shown, _)| shown != name) {
                     count += 1;
@@ -192,6 +204,7 @@ impl RowFormat {
             });
         }
         out.end(map, count);
+        Ok(())
     }
 
     fn write_text(&self, text: &[u8], field: Option<usize>, row: Row<'_>, out: &mut Reply) {
@@ -201,9 +214,6 @@ impl RowFormat {
         out.bulk(marked.as_deref().unwrap_or(text));
     }
 }
-
-/// RETURN can name one long value many times.
-pub const ROW_BYTES_MAX: usize = 128 << 20;
 
 fn write_sort_key(value: &Value, out: &mut Reply) {
     match value {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::best::{Hit, Rank, Tie};
 use super::ranking::{Order, Ranking, SortKey};
-use super::rows::{ROW_BYTES_MAX, Row, RowFormat, RowOptions};
+use super::rows::{Row, RowFormat, RowOptions};
 use super::selection::Selection;
 use super::{CommonOptions, Parts, Role, Setup, Task, View, decode_text, write_results};
 use crate::resp::{Cursor, Error, Reply};
@@ -22,6 +22,7 @@ use crate::search::work::Allowance;
 const DEFAULT_PAGE: Range<usize> = 0..10;
 /// The memory of a line in bytes, without its text.
 const LINE_BYTES: usize = 160;
+const UNITS_PER_DROPPED_LINE: usize = 5000;
 
 /// The arguments.
 struct Request<'a> {
@@ -119,6 +120,8 @@ struct Lines {
     /// On the entry: the best lines of the shards so far, and the sum of their matches.
     merged: BTreeMap<Rank, Line>,
     merged_count: usize,
+    /// The number of lines whose documents have changed.
+    dropped: usize,
     bytes: usize,
 }
 
@@ -141,14 +144,16 @@ impl Task for Search {
         }
         for line in view.changed.iter().filter_map(|id| self.lines.own.remove(&id)) {
             self.lines.bytes -= LINE_BYTES + line.text.len();
+            self.lines.dropped += 1;
         }
         if !self.ranking.advance(view, allowance) || !self.write_lines(view, allowance)? {
             return Ok(false);
         }
         let lacks_line = |hit: &Hit| !self.lines.own.contains_key(&hit.id);
         self.lines.unwritten = self.needed_hits().map(|it| *it.1).filter(lacks_line).collect();
-        // This pass has cost much for a long page, so it must not repeat for a few lines.
-        allowance.add(10 * self.lines.own.len());
+        // Writers may change the page faster than slices can write it. Each lost line buys more time,
+        // so the search ends.
+        allowance.add(UNITS_PER_DROPPED_LINE * self.lines.dropped);
         self.write_lines(view, allowance)
     }
 
@@ -218,12 +223,9 @@ impl Search {
                 Row { hit, sort_key: shown, selection, view },
                 &mut self.scratch,
                 allowance,
-            );
+            )?;
             let text: Arc<[u8]> = self.scratch.output.tail().as_slice().into();
             self.scratch.output.reset();
-            if text.len() > ROW_BYTES_MAX {
-                return Err(Error::err("A result is too large. Name fewer fields in RETURN"));
-            }
             allowance.spend(30 + text.len() / 4);
             self.lines.bytes += LINE_BYTES + text.len();
             self.lines.own.insert(id, Line { sort_key, text });
