@@ -2,7 +2,6 @@
 
 use std::iter::once;
 
-use super::draws::{self, Draw};
 use super::scan::{ElementOptions, parse_cursor};
 use super::typed::{self, reply_element};
 use crate::base::long_double::LongDouble;
@@ -14,6 +13,7 @@ use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Free, Key, Keyspace, RecordMut};
 use crate::resp::cursor::parse_i64;
+use crate::resp::draws::{self, Draw};
 use crate::resp::{Args, Error, Reply};
 use crate::value::hash::{Limits, Live};
 use crate::value::{Hash, NewValue, Type, Value};

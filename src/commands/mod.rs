@@ -12,7 +12,6 @@ mod computed;
 pub mod config;
 pub mod connection;
 pub mod debug;
-mod draws;
 pub mod dump;
 mod expire;
 pub mod failover;

@@ -1,7 +1,6 @@
 //! Set commands. `value::set` chooses the encoding. This file passes the configured limits to it.
 //! Unions, differences and intersections are in `set_algebra`.
 
-use super::draws::{self, Draw};
 use super::expire::removal;
 use super::scan::{ElementOptions, parse_cursor};
 use super::set_algebra::*;
@@ -14,6 +13,7 @@ use crate::dispatch::declare::*;
 use crate::keyspace::events::EventClass;
 use crate::keyspace::{Expiry, Free, Key, Keyspace, RecordMut};
 use crate::resp::cursor::parse_range;
+use crate::resp::draws::{self, Draw};
 use crate::resp::{Error, Reply};
 use crate::value::set::{Limits, algebra};
 use crate::value::{Encoding, NewValue, Set, Type, Value};

@@ -4,6 +4,7 @@
 pub mod args;
 pub mod command;
 pub mod cursor;
+pub mod draws;
 pub mod error;
 mod growth;
 pub mod outgoing;

@@ -1,8 +1,8 @@
-//! The counts of HRANDFIELD, SRANDMEMBER and ZRANDMEMBER. A negative count draws elements with
+//! The counts of SRANDMEMBER and similar commands. A negative count draws elements with
 //! repetitions. The reply for such a count may not fit in memory.
 
-use crate::resp::cursor::parse_range;
-use crate::resp::{Args, Error, Overflow, Reply};
+use super::cursor::parse_range;
+use super::{Args, Error, Overflow, Reply};
 
 /// The greatest count for a client without an output limit. Larger replies would fill the memory of
 /// most machines before anything is sent.
@@ -11,7 +11,7 @@ const UNLIMITED_MAX: u64 = 1 << 27;
 const ELEMENTS_PER_CHECK: u64 = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Draw {
+pub enum Draw {
     /// Without a count: one element, not in an array.
     One,
     /// A positive count: distinct elements, or all elements if there are fewer.
@@ -22,7 +22,7 @@ pub(super) enum Draw {
 
 /// Parses `[count [option]]` after the key. Also returns whether the option is given, which asks
 /// for the value or the score of each element.
-pub(super) fn parse(
+pub fn parse(
     args: &Args<'_>,
     option: &[u8],
     bytes_max: Option<u64>,
@@ -53,7 +53,7 @@ fn check(count: u64, bytes_max: Option<u64>) -> Result<(), Error> {
 
 /// Draws `count` elements. Cuts the reply off when the output exceeds the client's limit.
 /// Draws nothing if CLIENT REPLY has turned replies off.
-pub(super) fn repeat(
+pub fn repeat(
     reply: &mut Reply,
     count: u64,
     bytes_max: Option<u64>,
