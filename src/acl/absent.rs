@@ -3,8 +3,7 @@
 //! unknown names are errors, because a misspelled `-flushall` must not go unnoticed.
 
 const COMMANDS: &str = "arcount ardel ardelrange arget argetrange argrep arinfo arinsert \
-    arlastitems arlen armget armset arnext arop arring arscan arseek arset \
-    vadd vcard vdim vemb vgetattr vinfo vismember vlinks vrandmember vrange vrem vsetattr vsim";
+    arlastitems arlen armget armset arnext arop arring arscan arseek arset";
 
 /// The names of the commands in the modules that come with Redis 8 begin with one of these words
 /// and a dot.

@@ -11,7 +11,6 @@ use crate::resp::Args;
 /// because their commands may change ordinary keys.
 const TYPES: &[(&[&str], &str)] = &[
     (&["ARDEL", "ARDELRANGE", "ARINSERT", "ARMSET", "ARRING", "ARSEEK", "ARSET"], "array"),
-    (&["VADD", "VREM", "VSETATTR"], "vectorset"),
     (&["CF."], "MBbloomCF"),
     (&["CMS."], "CMSk-TYPE"),
     (&["TOPK."], "TopK-TYPE"),

@@ -6,6 +6,7 @@
 
 mod bloom;
 mod json;
+mod vset;
 
 use crate::dispatch::{Command, Context};
 use crate::keyspace::events::EventClass;
@@ -15,7 +16,7 @@ use crate::value::extension::{Extension, Kind};
 use crate::value::{NewValue, Record, Value};
 
 pub const ALL: &[(&Kind, &[Command])] =
-    &[(json::KIND, json::COMMANDS), (bloom::KIND, bloom::COMMANDS)];
+    &[(json::KIND, json::COMMANDS), (bloom::KIND, bloom::COMMANDS), (vset::KIND, vset::COMMANDS)];
 
 fn of_record<T: Extension>(record: &Record) -> Result<&T, Error> {
     record.value().extension().ok_or(Error::WrongType)

@@ -25,9 +25,13 @@ pub trait Extension: Any + Debug + Send + Sync {
     /// The same for a snapshot, which reads it in another thread. A big value must share its parts.
     fn share(&mut self) -> Box<dyn Extension>;
 
-    /// Writes the value in the format [`Kind::version`]. Equal values must write equal fields,
-    /// because DEBUG DIGEST uses them.
+    /// Writes the value in the format [`Kind::version`].
     fn save(&self, out: &mut dyn FnMut(Field<'_>));
+
+    /// Writes fields that are equal exactly for equal values. DEBUG DIGEST uses them.
+    fn contents(&self, out: &mut dyn FnMut(Field<'_>)) {
+        self.save(out);
+    }
 
     /// Writes commands that create the value. The data in each has about `bytes_max` at most.
     fn rewrite(&self, key: &[u8], bytes_max: usize, out: &mut dyn FnMut(&[&[u8]]));
@@ -140,7 +144,7 @@ impl PartialEq for dyn Extension {
     fn eq(&self, other: &Self) -> bool {
         let saved = |value: &Self| {
             let mut parts = vec![Vec::from(value.kind().name)];
-            value.save(&mut |field| field.visit_bytes(&mut |bytes| parts.push(bytes.to_vec())));
+            value.contents(&mut |field| field.visit_bytes(&mut |bytes| parts.push(bytes.to_vec())));
             parts
         };
         saved(self) == saved(other)

@@ -71,7 +71,7 @@ impl Digest {
             }
             ValueRef::Stream(stream) => self.mix_stream(stream),
             ValueRef::Extension(value) => {
-                value.save(&mut |field| field.visit_bytes(&mut |bytes| self.mix(bytes)));
+                value.contents(&mut |field| field.visit_bytes(&mut |bytes| self.mix(bytes)));
             }
         }
         if record.has_expire() {

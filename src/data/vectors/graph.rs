@@ -82,6 +82,15 @@ impl Graph {
         self.links.heap_bytes() + self.one_way.heap_bytes()
     }
 
+    pub fn set_ef_construction(&mut self, ef: usize) {
+        self.shape.ef_construction = ef;
+    }
+
+    /// The nodes that link to `node`, and to which it has no link.
+    pub fn one_way_sources(&self, layer: usize, node: Node) -> impl Iterator<Item = Node> {
+        self.one_way.sources(layer, node)
+    }
+
     /// Adds a node whose vector is in `space`. The bits of `random` choose its layers.
     pub fn insert(&mut self, space: &impl Space, node: Node, random: u64) {
         assert!(!self.links.contains(0, node));
@@ -121,6 +130,22 @@ impl Graph {
             for &neighbour in &neighbours {
                 self.keep_reachable(space, layer, neighbour, &neighbours);
             }
+        }
+    }
+
+    /// Gives the node `old` the unused number `new`.
+    pub fn renumber(&mut self, old: Node, new: Node) {
+        assert!(!self.links.contains(0, new));
+        for layer in (0..self.links.height(old)).rev() {
+            let neighbours = self.links.of(layer, old).to_vec();
+            self.relink(layer, new, &neighbours);
+            for source in Vec::from_iter(self.sources(layer, old)) {
+                let list = self.links.of(layer, source).iter();
+                let list = Vec::from_iter(list.map(|&to| if to == old { new } else { to }));
+                self.relink(layer, source, &list);
+            }
+            self.relink(layer, old, &[]);
+            self.links.set(layer, old, None);
         }
     }
 

@@ -40,7 +40,7 @@ impl Links {
     }
 
     /// The highest layer and its last node. Searches begin there.
-    pub(super) fn entry(&self) -> Option<(usize, Node)> {
+    pub fn entry(&self) -> Option<(usize, Node)> {
         let top = self.layers.len().checked_sub(1)?;
         Some((top, (0..self.layers[top].end()).rev().find_map(|block| self.last_in(top, block))?))
     }

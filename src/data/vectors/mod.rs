@@ -24,7 +24,7 @@ mod pages;
 mod search;
 
 pub use code::{Code, Source};
-pub use distance::{Exact, Metric};
+pub use distance::{BLOCK_BYTES, Exact, Metric, dot_bytes, sum};
 pub use element::Element;
 pub use graph::{Graph, Shape, Space};
 pub use links::{LAYERS_MAX, Links};
