@@ -185,7 +185,7 @@ foreach peer {redis valkey} {
     }
 }
 
-test "arrays and vector sets of redis stop a replica, or are skipped" ours {
+test "arrays of redis stop a replica, or are skipped" ours {
     lassign [list [start_peer redis $quick] [start_peer ours]] old new
     $old ARSET numbers 0 1 2.5 text
     $old SET kept 1
@@ -199,10 +199,10 @@ test "arrays and vector sets of redis stop a replica, or are skipped" ours {
     assert_equal own [$new KEYS *]
     $new CONFIG SET skip-unsupported-keys yes
     wait_for_copy $old $new
-    $old VADD points VALUES 2 1 2 first
+    $old ARSET points 0 first
     $old SET later 1
     wait_for_copy $old $new
     assert_equal {kept later} [lsort [$new KEYS *]]
-    assert_match {*Skipped the key "numbers"*Skipped the key "points" of the type vectorset*} [$new log]
+    assert_match {*Skipped the key "numbers"*Skipped the key "points" of the type array*} [$new log]
     assert_equal 2 [info_field stats sync_full $old]
 }

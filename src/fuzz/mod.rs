@@ -74,6 +74,7 @@ targets! {
     types::json_text from types::text_seeds,
     types::json_paths from types::path_seeds,
     types::bloom_chunks from types::chunk_seeds,
+    types::vector_filters from types::filter_seeds,
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use crate::rdb::{VERSION, check};
 use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader};
 
 /// Payloads of real servers, in the last column.
-const VECTORS: [&str; 12] = [
+const VECTORS: [&str; 13] = [
     "dump-strings-7.2.tsv",
     "dump-lists-7.2.tsv",
     "dump-sets-7.2.tsv",
@@ -20,6 +20,7 @@ const VECTORS: [&str; 12] = [
     "dump-hashes-7.4.tsv",
     "dump-streams-7.2.tsv",
     "dump-streams-8.tsv",
+    "dump-vector-sets-8.tsv",
     "dump-others-7.2.tsv",
     "moving/redis-8.8/payloads.tsv",
     "moving/valkey-9.1/payloads.tsv",

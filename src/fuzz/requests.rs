@@ -49,7 +49,7 @@ pub fn is_for_data(name: &[u8]) -> bool {
 /// Whether a number among the arguments rightly decides how much memory a command takes.
 pub fn takes_a_size(name: &[u8]) -> bool {
     is_any(name, &["setrange", "setbit", "bitfield", "srandmember", "hrandfield", "zrandmember"])
-        || is_any(name, &["bf.reserve", "bf.insert", "bf.loadchunk"])
+        || is_any(name, &["bf.reserve", "bf.insert", "bf.loadchunk", "vadd", "vrandmember"])
 }
 
 pub fn is_any(name: &[u8], names: &[&str]) -> bool {

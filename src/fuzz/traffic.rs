@@ -21,6 +21,7 @@ pub(super) fn of(kind: &[u8]) -> Option<&'static Traffic> {
         b"+stream\r\n" => Some(&STREAM),
         b"+ReJSON-RL\r\n" => Some(&JSON),
         b"+MBbloom--\r\n" => Some(&BLOOM),
+        b"+vectorset\r\n" => Some(&VECTOR_SET),
         _ => None,
     }
 }
@@ -203,6 +204,25 @@ const JSON: Traffic = Traffic {
     removal: None,
 };
 
+const VECTOR_SET: Traffic = Traffic {
+    reads: &[
+        "VSIM k ELE a WITHSCORES WITHATTRIBS",
+        "VSIM k VALUES 3 1 2 3 COUNT 1 EF 1 FILTER .n>0 FILTER-EF 1",
+        "VEMB k a",
+        "VLINKS k a WITHSCORES",
+        "VINFO k",
+        "VRANDMEMBER k 2",
+    ],
+    edits: &[
+        "VADD k VALUES 3 1 0 -1 new",
+        "VADD k FP32 aaa?bbb?ccc? a",
+        "VADD k REDUCE 2 STORED 6 aaa?bbb?xy new",
+        "VSETATTR k a {}",
+        "VREM k c",
+    ],
+    removal: Some(("VRANGE k - +", "VREM k")),
+};
+
 const BLOOM: Traffic = Traffic {
     reads: &["BF.MEXISTS k a z", "BF.INFO k", "BF.DEBUG k", "BF.SCANDUMP k 2", "MEMORY USAGE k"],
     edits: &["BF.ADD k new", "BF.MADD k 1 2 3 4 5 6 7", "BF.LOADCHUNK k 5 bits"],
@@ -217,6 +237,7 @@ pub(super) const MAKERS: &[&str] = &[
     "PFADD k a b c d e",
     "JSON.SET k $ [1,[0.1,2.5],{},null,true]",
     "BF.INSERT k CAPACITY 2 ITEMS a b c",
+    "VADD k VALUES 3 1 2 3 a SETATTR {}|VADD k VALUES 3 3 2 1 b|VADD k VALUES 3 0 -1 0 c",
     "RPUSH k a b c 1 -70000 12345678901",
     "CONFIG SET list-max-listpack-size 3|RPUSH k a b c d e f g h|\
      CONFIG SET list-max-listpack-size -2",

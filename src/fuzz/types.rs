@@ -1,5 +1,5 @@
-//! JSON text, JSON paths, and the chunks of Bloom filters. The targets of `rdb.rs` get the values
-//! of these types in files.
+//! JSON text, JSON paths, the chunks of Bloom filters, and the filters of vector sets. The targets
+//! of `rdb.rs` get the values of these types in files.
 
 use serde_json::Value;
 
@@ -75,4 +75,19 @@ pub fn chunk_seeds() -> Seeds {
     let mut bench = Bench::new();
     bench.line("BF.INSERT k CAPACITY 1 ITEMS a b c");
     vec![[&strings(&bench.line("BF.SCANDUMP k 0"))[0], &b"||5||bits"[..]].concat()]
+}
+
+/// The input has the attributes of an element, a line end, and a filter of VSIM.
+pub fn vector_filters(input: &[u8]) -> bool {
+    let ([attributes, filter], mut bench) = (parts(input, b"\n"), Bench::new());
+    bench.line("VADD k VALUES 1 1 a");
+    bench.run(&[b"VSETATTR", b"k", b"a", attributes]);
+    let search = || bench.run(&[b"VSIM", b"k", b"ELE", b"a", b"FILTER", filter]);
+    with_bounded_memory(input, search).starts_with(b"*")
+}
+
+pub fn filter_seeds() -> Seeds {
+    let filters =
+        ["0.5 in .f and not ('é' in .s)", r#".s in [1, "\"", null] || .o"#, "2 ** -1e-2 % 3 >= .a"];
+    filters.map(|filter| format!("{SAMPLE}\n{filter}").into()).into()
 }

@@ -336,7 +336,7 @@ fn the_flush_of_an_unsharded_database_ends_only_the_move_of_its_slot() {
 }
 
 #[test]
-fn big_documents_and_bloom_filters_move() {
+fn values_of_further_types_move() {
     let [target, source] = pair(&[("proto-max-bulk-len", "1mb")]);
     fill_further_types(&mut source.connect());
     begin_and_hold(&source, &target);

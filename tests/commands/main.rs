@@ -33,4 +33,5 @@ mod streams;
 mod strings;
 mod tracking;
 mod units;
+mod vector_sets;
 mod zsets;

@@ -1,4 +1,4 @@
-//! Big JSON documents and Bloom filters in files and on replicas.
+//! Big JSON documents, Bloom filters and vector sets in files and on replicas.
 
 use crate::common::values::{edit_further_types, fill_further_types};
 use crate::common::{Node, config_in, field, wait_for_rewrite, wait_until};

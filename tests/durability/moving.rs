@@ -215,14 +215,15 @@ fn a_version_that_is_not_known_is_tried_only_on_request() {
 #[test]
 fn unsupported_keys_stop_the_start_or_are_skipped() {
     // The commands also overwrite three ordinary keys with arrays.
-    for (appendonly, skipped) in [("no", "5"), ("yes", "6")] {
+    for (appendonly, skipped) in [("no", "4"), ("yes", "4")] {
         let dir = copy_of("unsupported");
         let error = refusal(&dir, &[("appendonly", appendonly)]);
         assert!(error.contains(" of the type array in database 0 is not supported"), "{error}");
         let directives = [("appendonly", appendonly), ("skip-unsupported-keys", "yes")];
         let (_node, mut client) = start(&dir, &directives);
         assert_eq!(client.run("KEYS *").texts(), ["kept"]);
-        client.expect(&[("SELECT 3", "OK"), ("DBSIZE", "(integer) 1"), ("GET kept", "\"3\"")]);
+        client.expect(&[("SELECT 3", "OK"), ("DBSIZE", "(integer) 2"), ("GET kept", "\"3\"")]);
+        client.expect(&[("VGETATTR points first", "\"{}\"")]);
         assert_eq!(field(&mut client, "unsupported_items_skipped"), skipped);
         client.expect(&[("RENAME missing kept", "(error) ERR no such key")]);
     }
@@ -252,6 +253,5 @@ fn the_check_of_a_file_lists_unsupported_keys() {
     };
     assert!(report("redis-8.8").is_empty() && report("valkey-9.1").is_empty());
     let listed = report("unsupported");
-    assert!(listed.len() == 5 && listed.contains(&ARRAY.into()), "{listed:?}");
-    assert_eq!(listed[4], "the key \"points\" of the type vectorset in database 3");
+    assert!(listed.len() == 4 && listed.contains(&ARRAY.into()), "{listed:?}");
 }

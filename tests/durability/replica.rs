@@ -679,7 +679,7 @@ fn an_unsupported_key_delays_the_replica_until_it_may_be_skipped() {
     let mut offset = 100;
     for line in [
         "MULTI",
-        "vadd points VALUES 1 1 a",
+        "arset points 0 a",
         "TS.ADD series 1 1",
         // A primary with Redis 8 may leave the checksum out.
         "RESTORE a 0 \0\x01v\x0e\0\0\0\0\0\0\0\0\0",

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::common::{Client, Reply, encode};
 use crate::generator::{Call, now_ms, words};
+use crate::peers::vector_sets::stable_info;
 
 pub const DATABASES: usize = 2;
 
@@ -104,6 +105,7 @@ impl Contents {
             "stream" => "XINFO STREAM @ FULL COUNT 0",
             "ReJSON-RL" => "JSON.GET @",
             "MBbloom--" => "DUMP @",
+            "vectorset" => "VRANGE @ - +",
             _ => panic!("a new type: {kind}"),
         };
         let calls = [read, "PEXPIRETIME @"].map(|line| with_key(line, &place.key));
@@ -124,6 +126,7 @@ impl Contents {
                 pairs.map(|pair| format!("{} {:?} ", pair[0], score(pair[1].text()))).collect()
             }
             "stream" => without_local_fields(value).to_string(),
+            "vectorset" => read_vectors(client, &place.key, value.items()),
             _ => value.to_string(),
         };
         self.items.insert(
@@ -182,6 +185,19 @@ impl Contents {
             })
         })
     }
+}
+
+fn read_vectors(client: &mut Client, key: &[u8], names: &[Reply]) -> String {
+    let mut calls = vec![with_key("VINFO @", key)];
+    for name in names {
+        for mut call in ["VEMB @ RAW", "VGETATTR @"].map(|line| with_key(line, key)) {
+            call.insert(2, bytes(name));
+            calls.push(call);
+        }
+    }
+    let replies = pipeline(client, &calls);
+    let parts = stable_info(&replies[0]).into_iter().chain(names).chain(&replies[1..]);
+    parts.map(|part| format!("{part} ")).collect()
 }
 
 /// Returns the calls that give another server the keys of this one.

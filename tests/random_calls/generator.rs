@@ -125,7 +125,11 @@ impl Generator {
     pub fn call(&mut self, command: &'static Command) -> Call {
         let arguments = self.syntaxes[command.full_name];
         let keywords = self.keywords(command);
-        let counts = if keywords.contains(&"BYPOLYGON") { [2, 3, 4, 6] } else { [1, 1, 2, 3] };
+        let counts = match command.full_name {
+            "vadd" | "vsim" => [3, 3, 3, 5],
+            _ if keywords.contains(&"BYPOLYGON") => [2, 3, 4, 6],
+            _ => [1, 1, 2, 3],
+        };
         let plan = Plan { command, keywords, count: *self.pick(&counts) };
         let mut parts: Vec<Call> = arguments.iter().map(|one| self.argument(&plan, one)).collect();
         if !parts.is_empty() && self.chance(self.disorder_percent) {
@@ -204,6 +208,19 @@ impl Generator {
         call
     }
 
+    /// Returns a valid expression for VSIM.
+    fn filter(&mut self, depth: usize) -> String {
+        let mut word = |words: &'static str| *self.pick(&Vec::from_iter(words.split(' ')));
+        let operand = word(".n .n .s .l .t 0 1 2 -1.5 'a' 'ab' '2' '' null [1,'a'] []");
+        let operator = word("or || and && == != < <= > >= in in + - * / % **");
+        match self.below(6) {
+            _ if depth == 0 => operand.into(),
+            0 => operand.into(),
+            1 => format!("!({})", self.filter(depth)),
+            _ => format!("{} {operator} {}", self.filter(depth - 1), self.filter(depth - 1)),
+        }
+    }
+
     fn keyword(&mut self, plan: &Plan) -> Vec<u8> {
         let keywords = if plan.keywords.is_empty() { &["KEYS"][..] } else { &plan.keywords };
         self.pick(keywords).to_ascii_lowercase().into()
@@ -226,6 +243,7 @@ impl Generator {
             "<keyword>" => self.keyword(plan),
             "<broken-hll>" => BROKEN_HLL.to_vec(),
             "<bloom-header>" => from_hex(BLOOM_HEADER),
+            "<filter>" => self.filter(2).into(),
             "<count>" => plan.count.to_string().into(),
             "<now-s>" => (now_ms() / 1000).to_string().into(),
             "<now-ms>" => (now_ms() + self.below(5) as i64).to_string().into(),

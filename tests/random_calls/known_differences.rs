@@ -1,12 +1,14 @@
 //! The intended differences from Redis 8 and Valkey 9 that random calls meet.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 
 use redis_rust::testing::{Command, Group};
 
 use crate::common::Reply;
 use crate::generator::Call;
 use crate::peers::Peer;
+use crate::peers::vector_sets::{leaves, rank_alike, shape, stable_info};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Aspect {
@@ -46,6 +48,14 @@ impl Case<'_> {
 
     pub fn both_fail(&self) -> bool {
         self.ours.is_error() && self.theirs.is_error()
+    }
+
+    /// Whether both sides have answered this command with the same type, but with other contents.
+    fn both_answer(&self, command: &str) -> bool {
+        self.is(Peer::Redis, command)
+            && self.aspect == Aspect::Reply
+            && !self.ours.is_error()
+            && discriminant(self.ours) == discriminant(self.theirs)
     }
 
     fn we_say(&self, words: &str) -> bool {
@@ -170,6 +180,33 @@ const KNOWN: &[Known] = &[
     ("If several ranges of TRIMSLOTS are wrong", |case| {
         case.is(Peer::Redis, "trimslots") && case.call.len() > 5 && case.both_fail()
     }),
+    ("names the command in lower case", |case| {
+        case.command.group == Group::Extension("vectorset")
+            && case.we_say("wrong number")
+            && case.they_say("wrong number")
+    }),
+    ("VLINKS shows other links", |case| case.both_answer("vlinks")),
+    ("VRANDMEMBER draws other elements", |case| {
+        case.both_answer("vrandmember") && shape(case.ours) == shape(case.theirs)
+    }),
+    ("`max-level` and the two `uid` fields of VINFO", |case| {
+        case.both_answer("vinfo") && stable_info(case.ours) == stable_info(case.theirs)
+    }),
+    ("Elements with equal scores are sorted by name", |case| {
+        let [scores, attributes, is_cut] =
+            ["WITHSCORES", "WITHATTRIBS", "COUNT"].map(|it| case.has(it));
+        case.both_answer("vsim") && rank_alike([case.ours, case.theirs], scores, attributes, is_cut)
+    }),
+    ("The same FILTER-EF examines more elements", |case| {
+        let is_small = |pair: &[Vec<u8>]| pair[0] == b"FILTER-EF" && pair[1].len() == 1;
+        case.both_answer("vsim")
+            && case.call.windows(2).any(is_small)
+            && leaves(case.ours).len() >= leaves(case.theirs).len()
+    }),
+    ("A syntax error may quote another part of the filter", |case| {
+        case.we_say("in FILTER expression") && case.they_say("in FILTER expression")
+    }),
+    ("Filters accept `true`", |case| case.they_say("near: .n==true")),
 ];
 
 #[test]

@@ -55,6 +55,16 @@ pub const KINDS: &[Kind] = &[
         keys: ["bf", "bf2", "items"],
         fill: &["BF.INSERT @ CAPACITY 2 ITEMS a"],
     },
+    // Each key is also the option for its quantization.
+    Kind {
+        group: Group::Extension("vectorset"),
+        keys: ["q8", "noquant", "bin"],
+        fill: &[
+            r#"VADD @ VALUES 3 1 2 3 a @ SETATTR {"n":1,"s":"ab","l":[2,"a"],"t":true}"#,
+            r#"VADD @ VALUES 3 -4 0.3 2 b @ SETATTR {"t":null,"l":[],"s":"2","n":-1.5}"#,
+            "VADD @ VALUES 3 0.7 -5 -1 c @",
+        ],
+    },
 ];
 
 /// The kinds that servers without modules have, too.
@@ -93,6 +103,10 @@ pub fn choices(command: &Command, argument: &Argument) -> Option<Choices> {
         ("hscan" | "zscan", "cursor") => ("0", "0 x"),
         ("hscan" | "zscan", "count") => ("1000", "0 -1 x"),
         ("hscan" | "zscan", "pattern") => ("* a [a-c] ?", "<empty> <keyword>"),
+        ("vadd", "attributes") => (r#"{"n":2} {"s":"a","n":0}"#, "{ 1 <long>"),
+        ("vrange", "start") => ("- - [a (a [b (1", "+ [ a <empty>"),
+        ("vrange", "end") => ("+ + [c (c [x (b", "- ( a <empty>"),
+        ("vrandmember", "count") => ("1 2 9 -1 -7", "0 x 4294967296"),
         ("setbit", "value") => ("0 1", "2"),
         ("sort" | "sort_ro", "pattern") => ("* h*->a h*->b # nosort", "<keyword>"),
         ("pfdebug", "subcommand") => ("todense encoding decode", "getreg"),
@@ -185,6 +199,17 @@ fn by_name(name: &str, kind: ArgumentType) -> Option<(&'static str, &'static str
         "capacity" | "expansion" => ("1 2 3", INTEGER_EDGES),
         "iterator" => ("1 5 9", INTEGER_EDGES),
         "chunk" => ("bits <bloom-header>", TEXT_EDGES),
+        "dim" => ("2 3", INTEGER_EDGES),
+        "num" => ("<count>", "<count> <count> 0 2 -1 65537"),
+        "number" => ("1 2 -3 0.1 -0.7 13 4.32 -9", "0 0 -0 1e-30 1e15 0x10 nan"),
+        "blob" => ("aaa?bbb@ccc> 123A456?789@ é0?0é@00é", "abcd abc <empty>"),
+        "ef" | "effort" => ("50 200", "1 2 0 -1 1000000 1000001 x"),
+        "numlinks" => ("16", "3 4 4096 4097 x"),
+        "delta" => ("0.13 0.37 0.81", "0 -1 1 inf x"),
+        "expression" => ("<filter>", "( .n> 1=1 .n==true <empty>"),
+        "attributes" => {
+            (r#"{"n":2,"s":"a"} {"l":[1,null],"t":false} {"n":"2", <empty>"#, TEXT_EDGES)
+        }
         "pid" | "iid" => ("a a b", TEXT_EDGES),
         "idmp-duration" | "idmp-maxsize" => ("100 200 10000", "0 -1 86400 86401"),
         "threshold" => ("0 1 2 3 6 10", ID_EDGES),

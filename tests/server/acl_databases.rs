@@ -121,7 +121,7 @@ fn the_rules_are_shown_and_refusals_are_logged() {
 fn a_file_may_name_what_only_other_servers_have() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("users.acl");
-    let rules = "+get +@array -vadd +ts.get +@topk";
+    let rules = "+get +@array -arset +ts.get +@topk";
     let text = format!("# A comment\nuser ann on nopass ~* resetchannels alldbs -@all {rules}\n");
     fs::write(&file, text).unwrap();
     let node = Node::configured(&[("aclfile", file.to_str().unwrap())]);

@@ -8,6 +8,7 @@
 //! commands without keys.
 
 mod keyless;
+pub mod vector_sets;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -389,6 +390,7 @@ impl Comparison {
         let case = Case { peer: self.peer, aspect, command, call, ours, theirs };
         match case.is_known() {
             true if aspect == Aspect::Events || case.both_fail() => Verdict::Known,
+            true if command.flags.contains(Flags::READONLY) => Verdict::Known,
             true => Verdict::Parted,
             false => Verdict::Different(description),
         }
