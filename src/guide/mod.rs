@@ -8,6 +8,7 @@
 //! | [`containers`] | the image, its `redis-cli`, Compose, and a cluster in Kubernetes |
 //! | [`streams`] | idempotent XADD, released entries, deletion after all groups |
 //! | [`json`] | JSON documents, Bloom filters |
+//! | [`vector_sets`] | similar vectors within one key |
 //! | [`persistence`] | snapshots, the append-only file |
 //! | [`search`] | indexes, queries and vectors, on one node and in a cluster |
 //! | [`backup`] | one moment of all shards, restored into any shape |
@@ -44,6 +45,9 @@ pub mod streams {}
 
 #[doc = include_str!("json.md")]
 pub mod json {}
+
+#[doc = include_str!("vector-sets.md")]
+pub mod vector_sets {}
 
 #[doc = include_str!("persistence.md")]
 pub mod persistence {}
