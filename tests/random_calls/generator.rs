@@ -216,7 +216,7 @@ impl Generator {
         match self.below(6) {
             _ if depth == 0 => operand.into(),
             0 => operand.into(),
-            1 => format!("!({})", self.filter(depth)),
+            1 => format!("!( {} )", self.filter(depth)),
             _ => format!("{} {operator} {}", self.filter(depth - 1), self.filter(depth - 1)),
         }
     }

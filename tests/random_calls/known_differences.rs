@@ -185,6 +185,9 @@ const KNOWN: &[Known] = &[
             && case.we_say("wrong number")
             && case.they_say("wrong number")
     }),
+    ("REDUCE uses all 64 bits", |case| {
+        case.is(Peer::Redis, "vadd") && case.has("4294967296") && case.we_say("invalid vector")
+    }),
     ("VLINKS shows other links", |case| case.both_answer("vlinks")),
     ("VRANDMEMBER draws other elements", |case| {
         case.both_answer("vrandmember") && shape(case.ours) == shape(case.theirs)

@@ -68,7 +68,7 @@ impl<'a> Scanner<'a> {
 
     /// Takes `null`, `true` or `false`.
     pub fn constant(&mut self) -> Option<Value<'a>> {
-        match self.take_while(|byte| byte.is_ascii_alphabetic()) {
+        match self.take_while(|byte| byte.is_ascii_alphanumeric()) {
             b"null" => Some(Value::Null),
             b"true" => Some(Value::Number(1.0)),
             b"false" => Some(Value::Number(0.0)),

@@ -9,8 +9,12 @@ use crate::resp::Error;
 
 /// Of parentheses and operators within each other.
 const DEPTH_MAX: usize = 256;
-/// A filter runs once for each element, so this limits the time of a search.
+/// A filter runs once for each element, so these limit the time of a search.
 const BYTES_MAX: usize = 1 << 20;
+const STEPS_MAX: usize = 10_000;
+const NAMES_MAX: usize = 256;
+/// Redis takes a longer string for 0.
+const NUMBER_BYTES_MAX: usize = 255;
 
 /// A spelling, a precedence, and a meaning.
 type Operator = (&'static str, u8, Apply);
@@ -41,22 +45,28 @@ const OPERATORS: &[Operator] = &[
 
 enum Step<'a> {
     Literal(Value<'a>),
-    Member(&'a [u8]),
+    /// An index into the names.
+    Member(usize),
     Not,
     Binary(Apply),
 }
 
-/// The steps of a stack machine.
-pub struct Filter<'a>(Vec<Step<'a>>);
+/// The program of a stack machine.
+pub struct Filter<'a> {
+    steps: Vec<Step<'a>>,
+    /// Each member is read once, however often the filter names it.
+    names: Vec<&'a [u8]>,
+}
 
 impl<'a> Filter<'a> {
     pub fn parse(text: &'a [u8]) -> Result<Self, Error> {
-        if text.len() > BYTES_MAX {
+        let mut parser = Parser { scanner: Scanner(text), steps: Vec::new(), names: Vec::new() };
+        let is_valid = text.len() <= BYTES_MAX && parser.expression(0, 0).is_some();
+        if text.len() > BYTES_MAX || parser.is_full() {
             return Err(Error::err("FILTER expression is too long"));
         }
-        let mut parser = Parser { scanner: Scanner(text), steps: Vec::new() };
-        if parser.expression(0, 0).is_some() && parser.scanner.peek().is_none() {
-            return Ok(Filter(parser.steps));
+        if is_valid && parser.scanner.peek().is_none() {
+            return Ok(Filter { steps: parser.steps, names: parser.names });
         }
         let near = if parser.scanner.0.is_empty() { text } else { parser.scanner.0 };
         let near = String::from_utf8_lossy(&near[..near.len().min(256)]);
@@ -69,11 +79,13 @@ impl<'a> Filter<'a> {
     }
 
     fn evaluate(&self, attributes: &[u8]) -> Option<bool> {
+        let members: Vec<_> =
+            self.names.iter().map(|name| member(attributes, name)).collect::<Option<_>>()?;
         let mut stack: Vec<Cow<'_, Value<'_>>> = Vec::new();
-        for step in &self.0 {
+        for step in &self.steps {
             let value = match step {
                 Step::Literal(value) => Cow::Borrowed(value),
-                Step::Member(name) => Cow::Owned(member(attributes, name)?),
+                Step::Member(index) => Cow::Borrowed(&members[*index]),
                 Step::Not => Cow::Owned(Value::Number((!is_true(&*stack.pop()?)).into())),
                 Step::Binary(apply) => {
                     let (right, left) = (stack.pop()?, stack.pop()?);
@@ -89,6 +101,8 @@ impl<'a> Filter<'a> {
 fn number(value: &Value<'_>) -> f64 {
     match value {
         Value::Number(number) => *number,
+        Value::Text(text) if text.len() > NUMBER_BYTES_MAX => 0.0,
+        Value::Text(text) if text.eq_ignore_ascii_case(b"nan") => f64::NAN,
         Value::Text(text) => strtod(text).unwrap_or(0.0),
         Value::Null | Value::List(_) => 0.0,
     }
@@ -120,13 +134,18 @@ fn is_in(part: &Value<'_>, whole: &Value<'_>) -> bool {
     }
 }
 
-/// Each method returns `None` at a syntax error.
+/// `None` stands for a syntax error, or for an exceeded limit.
 struct Parser<'a> {
     scanner: Scanner<'a>,
     steps: Vec<Step<'a>>,
+    names: Vec<&'a [u8]>,
 }
 
 impl<'a> Parser<'a> {
+    fn is_full(&self) -> bool {
+        self.steps.len() > STEPS_MAX || self.names.len() > NAMES_MAX
+    }
+
     fn expression(&mut self, precedence_min: u8, depth: usize) -> Option<()> {
         self.operand(depth)?;
         while self.scanner.peek().is_some()
@@ -142,7 +161,7 @@ impl<'a> Parser<'a> {
     }
 
     fn operand(&mut self, depth: usize) -> Option<()> {
-        if depth > DEPTH_MAX {
+        if depth > DEPTH_MAX || self.is_full() {
             return None;
         }
         let mut take = |word| self.scanner.take(word).is_some();
@@ -154,7 +173,12 @@ impl<'a> Parser<'a> {
             Step::Not
         } else if take(".") {
             let fits = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
-            Step::Member(self.scanner.take_while(fits))
+            let name = self.scanner.take_while(fits);
+            let index = self.names.iter().take_while(|known| **known != name).count();
+            if index == self.names.len() {
+                self.names.push(name);
+            }
+            Step::Member(index)
         } else if take("[") {
             Step::Literal(self.list()?)
         } else {

@@ -137,9 +137,10 @@ fn filters_convert_and_group_as_in_redis() {
 #[test]
 fn deep_texts_need_little_stack() {
     for (start, is_valid) in [("(", false), ("!", false), ("1**", false), ("1+", true)] {
-        let text = start.repeat(20_000) + "1";
+        let text = start.repeat(4900) + "1";
         assert_eq!(Filter::parse(text.as_bytes()).is_ok_and(|it| it.matches(b"{}")), is_valid);
     }
+    assert!(Filter::parse(("1+".repeat(5000) + "1").as_bytes()).is_err());
     let attributes = format!("{{\"a\":{}", "[".repeat(100_000));
     assert!(!Filter::parse(b".a").unwrap().matches(attributes.as_bytes()));
 }

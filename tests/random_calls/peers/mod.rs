@@ -160,8 +160,11 @@ impl Step {
         Step { command: all.find(is_called).expect("a command"), call }
     }
 
+    /// Redis also lets VADD with CAS wait, and then forgets to count the new attributes.
     fn blocks(&self) -> bool {
         self.command.flags.contains(Flags::BLOCKING)
+            || self.command.full_name == "vadd"
+                && self.call.iter().any(|it| it.eq_ignore_ascii_case(b"CAS"))
     }
 }
 
