@@ -206,3 +206,22 @@ test "arrays of redis stop a replica, or are skipped" ours {
     assert_match {*Skipped the key "numbers"*Skipped the key "points" of the type array*} [$new log]
     assert_equal 2 [info_field stats sync_full $old]
 }
+
+test "a vector set of redis moves in, grows, and moves back" ours {
+    lassign [list [start_peer redis $quick] [start_peer ours]] old new
+    set add {{server first} {
+        for {set n $first} {$n < $first + 100} {incr n} {
+            $server VADD points REDUCE 3 VALUES 4 [expr {sin($n)}] [expr {cos(3 * $n)}] 0.$n -1 $n M 4
+        }
+    }}
+    apply $add $old 0
+    $new REPLICAOF 127.0.0.1 [$old port]
+    wait_for_copy $old $new
+    apply $add $old 100
+    wait_for_copy $old $new
+    $new REPLICAOF NO ONE
+    foreach server [list $old $new] { apply $add $server 200 }
+    $new RENAME points back
+    $new MIGRATE 127.0.0.1 [$old port] back 0 5000
+    for {set n 0} {$n < 300} {incr n} { assert_equal [$old VEMB points $n] [$old VEMB back $n] }
+}

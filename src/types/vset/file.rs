@@ -96,7 +96,11 @@ pub fn load(fields: &mut dyn Fields) -> Option<VectorSet> {
         let attributes = if flags & HAS_ATTRIBUTES == 0 { &[] } else { fields.string()? }.to_vec();
         let body = fields.string()?.to_vec();
         let words: Option<Vec<_>> = (0..fields.unsigned()?).map(|_| fields.unsigned()).collect();
-        let scales = links.read(node, &words?, m * LINKS_PER_M_MAX)?;
+        let mut scales = links.read(node, &words?, m * LINKS_PER_M_MAX)?;
+        if quantization != Quantization::Byte {
+            // Redis writes any bits in place of an unused range.
+            scales &= u64::from(u32::MAX);
+        }
         let vector = [&scales.to_le_bytes(), &body[..]].concat();
         let vector = format.check(&vector)?;
         elements.push(Element { name: &name, vector, attributes: &attributes })?;

@@ -1,3 +1,5 @@
+//! Sets, their files, searches and filters, without a node.
+
 use std::collections::BTreeMap;
 use std::ops::Bound;
 

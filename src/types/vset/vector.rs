@@ -72,9 +72,13 @@ impl Format {
 
     /// Checks the bytes of a vector from a file or a client.
     pub fn check(self, bytes: &[u8]) -> Option<Vector<'_>> {
+        let vector = Vector(bytes);
         let is_valid = bytes.len() == self.vector_bytes()
-            && !(self.quantization == Quantization::Byte && Vector(bytes).body().contains(&0x80));
-        is_valid.then_some(Vector(bytes))
+            && match self.quantization {
+                Quantization::Byte => !vector.body().contains(&i8::MIN.cast_unsigned()),
+                Quantization::Float | Quantization::Bit => vector.range().to_bits() == 0,
+            };
+        is_valid.then_some(vector)
     }
 
     /// Returns the bytes of a [`Vector`].
