@@ -275,12 +275,7 @@ impl<R: Read> Loader<R> {
         }
         let item = self.reader.next_item();
         if let Ok(item @ (Item::Aux { .. } | Item::Function(_))) = &item {
-            env.keyless().into_iter().try_for_each(|data| data.load(item, replaces))?;
-            if let Some(db) = env.indexes.catalog().last_db()
-                && db >= env.keyspace.databases()
-            {
-                return Err(LoadError::Database { databases: env.keyspace.databases() });
-            }
+            load_keyless(item, replaces, env)?;
         }
         match item {
             Ok(Item::Key(entry)) => {
@@ -340,6 +335,15 @@ impl<R: Read> Loader<R> {
             }
         }
         Ok(Loaded::Part)
+    }
+}
+
+fn load_keyless(item: &Item<'_>, replaces: bool, env: &mut Env<'_>) -> Result<(), LoadError> {
+    env.keyless().into_iter().try_for_each(|data| data.load(item, replaces))?;
+    let databases = env.keyspace.databases();
+    match env.indexes.catalog().last_db() {
+        Some(db) if db >= databases => Err(LoadError::Database { databases }),
+        _ => Ok(()),
     }
 }
 
