@@ -5,9 +5,8 @@ use crate::scripting::Version;
 
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The newest version of Redis whose commands are all here. Client libraries choose their commands
-/// by the version: they need 7.4 for client-side caching and for expiring fields, and from 8.0 on
-/// they expect JSON, search and vector sets.
-pub const REDIS_VERSION: &str = "7.4.0";
+/// by the version, and some refuse to send a newer one. Redis 8.8 adds arrays, which are missing.
+pub const REDIS_VERSION: &str = "8.6.0";
 /// The commit that the program was built from. The build may set it in `REDIS_GIT_SHA1`.
 pub const GIT_SHA1: &str = match option_env!("REDIS_GIT_SHA1") {
     Some(sha1) => sha1,
