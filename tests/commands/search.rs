@@ -84,6 +84,7 @@ fn definitions_change_and_end() {
         &[
             (BOOKS, "(error) Index already exists"),
             ("FT.CREATE bad ON JSON SCHEMA $[ TEXT", "(error) Invalid JSONPath"),
+            ("FT.ALTER books SCHEMA ADD isbn TAG SEPARATOR ''", "OK"),
             ("FT.ALIASADD shelf books", "OK"),
             ("FT.SYNUPDATE shelf pets dog hound", "OK"),
             ("HSET book:1 pages 90", "1"),
@@ -253,7 +254,10 @@ fn a_restart_keeps_the_graph() {
     let start = || Node::with(config_in(dir.path(), &[]));
     let node = start();
     let mut client = await_load(&node);
-    client.run("FT.CREATE i SCHEMA v VECTOR HNSW 10 TYPE INT8 DIM 4 DISTANCE_METRIC L2 M 6 EF_CONSTRUCTION 16");
+    client.run(
+        "FT.CREATE i SCHEMA v VECTOR HNSW 10 TYPE INT8 DIM 4 DISTANCE_METRIC L2 \
+         M 6 EF_CONSTRUCTION 16",
+    );
     client.load_lines(3000, |n| format!("HSET k{n} v {n:04}")).unwrap();
     let query =
         [("FT.SEARCH i '*=>[KNN 1 @v $v EF_RUNTIME 50]' PARAMS 2 v 2999 NOCONTENT", "[1, k2999]")];

@@ -117,6 +117,8 @@ impl Field {
             }
             ("PHONETIC", Kind::Text { .. }) => return Err(error("PHONETIC is not supported")),
             ("SEPARATOR", Kind::Tag { separator }) => match value(&mut ahead, option)? {
+                // FT.INFO shows a missing separator so, and RedisVL sends that back.
+                [] => *separator = None,
                 &[byte] => *separator = Some(byte),
                 _ => return Err(error("Tag separator must be a single character")),
             },
