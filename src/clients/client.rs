@@ -167,8 +167,8 @@ pub enum Awaited {
     View,
     /// A change of shared items waits for the receipts of other nodes (`dispatch/sharing/`).
     Shared,
-    /// A search waits for its next slice of time, or for the other shards (`dispatch/searching.rs`).
-    /// Only its handler or a gate ends this wait.
+    /// A search waits for its next slice of time, or for the other shards
+    /// (`dispatch/searching.rs`). Only its handler or a gate ends this wait.
     Search,
 }
 

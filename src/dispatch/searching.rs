@@ -2,8 +2,8 @@
 //!
 //! A search runs for one slice. If it is not done then, it parks its job and waits like a blocked
 //! command. It runs again at the end of a turn, through all gates. So at the moment of its reply,
-//! the user has the rights, the node has its lease, and a shard has the slots that the entry expects.
-//! In a transaction or a script, a search runs to its end.
+//! the user has the rights, the node has its lease, and a shard has the slots that the entry
+//! expects. In a transaction or a script, a search runs to its end.
 
 use std::time::Duration;
 

@@ -259,7 +259,8 @@ impl Forwarding {
         self.served.pop()
     }
 
-    /// Returns each client whose [`Join::Gather`] has ended, with the encoded replies of the shards.
+    /// Returns each client whose [`Join::Gather`] has ended, with the encoded replies of the
+    /// shards.
     pub fn take_gathered(&mut self) -> Vec<(ClientId, Vec<Vec<u8>>)> {
         std::mem::take(&mut self.gathered)
     }

@@ -48,7 +48,8 @@ pub fn seeds() -> Seeds {
         "FT.AGGREGATE;h;*;GROUPBY;1;@g;REDUCE;QUANTILE;2;@n;0.5;AS;q;REDUCE;TOLIST;1;@t;\
          REDUCE;FIRST_VALUE;3;@t;BY;@n;REDUCE;STDDEV;1;@n;SORTBY;2;@q;DESC;MAX;3",
         "FT.AGGREGATE;h;dog;ADDSCORES;LOAD;*;APPLY;format('%s',substr(upper(@t),1,-2));AS;a;\
-         APPLY;split(timefmt(@n^2%7,'%F %T'));AS;b;FILTER;exists(@g)&&year(@n)!=2;WITHCURSOR;COUNT;1",
+         APPLY;split(timefmt(@n^2%7,'%F %T'));AS;b;FILTER;exists(@g)&&year(@n)!=2;\
+         WITHCURSOR;COUNT;1",
         "FT.AGGREGATE;h;@g:{x};APPLY;geodistance(@p,1,2)+parsetime('1999','%Y');AS;a;\
          APPLY;case(1,matched_terms(),dayofyear(@n));AS;b;LIMIT;0;1",
         "FT.CREATE;i;PREFIX;1;a;FILTER;@n>0;LANGUAGE;german;SCORE_FIELD;n;STOPWORDS;1;x;SCHEMA;\

@@ -537,7 +537,8 @@ impl Keyspace {
     }
 
     /// Stores a record with its own expiry and access time. The record's key must be `key`.
-    /// Discards an existing record. Reports the event `new`, and reports the key as changed. Used by COPY.
+    /// Discards an existing record. Reports the event `new`, and reports the key as changed. Used
+    /// by COPY.
     pub fn insert_record(&mut self, db: usize, key: &Key<'_>, record: Record) {
         debug_assert_eq!(key.bytes, record.key());
         self.store(db, key, record);

@@ -1,9 +1,10 @@
 //! Indexes on hashes and JSON documents, and the queries that use them. This folder does no I/O.
 //!
 //! 1. An index is derived from the keys. Only its definition goes to the log, and a replica keeps
-//!    its own index. [`Indexes`] reads the journal after each command, so a search finds each write.
-//! 2. One function decides whether a document matches (`matcher/`). Postings and graphs only propose
-//!    candidates. So a document that changes during a query is simply judged again.
+//!    its own index. [`Indexes`] reads the journal after each command, so a search finds each
+//!    write.
+//! 2. One function decides whether a document matches (`matcher/`). Postings and graphs only
+//!    propose candidates. So a document that changes during a query is simply judged again.
 //! 3. All long work goes in steps (`work.rs`). It ends with the whole answer or with an error.
 //!
 //! | part | job |

@@ -28,8 +28,8 @@ const DEFINITIONS: [&str; 3] = [
     "FT.CREATE documents ON JSON SCHEMA $.n AS n NUMERIC",
 ];
 
-const INCREASE: &str = "EVAL \"redis.call('HSET', KEYS[1], 'kind', 'k#', 'place', '##', 'key', KEYS[1]) \
-                        return redis.call('HINCRBY', KEYS[1], 'count', 1)\" 1";
+const INCREASE: &str = "EVAL \"redis.call('HSET', KEYS[1], 'kind', 'k#', 'place', '##', \
+                        'key', KEYS[1]) return redis.call('HINCRBY', KEYS[1], 'count', 1)\" 1";
 
 /// Each finds all counters. A row has the fields `key` and `count`.
 const QUERIES: [&str; 6] = [

@@ -151,8 +151,8 @@ impl Task for Search {
         }
         let lacks_line = |hit: &Hit| !self.lines.own.contains_key(&hit.id);
         self.lines.unwritten = self.needed_hits().map(|it| *it.1).filter(lacks_line).collect();
-        // Writers may change the page faster than slices can write it. Each lost line buys more time,
-        // so the search ends.
+        // Writers may change the page faster than slices can write it. Each lost line buys more
+        // time, so the search ends.
         allowance.add(UNITS_PER_DROPPED_LINE * self.lines.dropped);
         self.write_lines(view, allowance)
     }
