@@ -192,7 +192,7 @@ fn the_former_primary_of_a_dissolved_shard_takes_back_no_give_to_a_forgotten_nod
 /// or one that is cut off with it, or one that has failed long before.
 #[test]
 fn a_slot_has_one_owner_after_a_takeover_that_has_missed_its_move() {
-    for_each_seed(0..3, |seed| {
+    for_each_seed(0..6, |seed| {
         let replicas = (seed as usize % 3).min(1);
         let scenario = Scenario::formed(seed, SHARDS, replicas, "");
         // This replica must take over the source, so it must not leave for the orphaned target.
@@ -212,8 +212,12 @@ fn a_slot_has_one_owner_after_a_takeover_that_has_missed_its_move() {
         scenario.run_for(3 * TIMEOUT);
         scenario.repair_network();
         scenario.run_for(6 * TIMEOUT);
-        assert_eq!([1, lagging].map(|node| scenario.would_claim_tag(node)), [false, true]);
-        assert!(scenario.keys_of_tag(1) == 0 && scenario.keys_of_tag(lagging) > 0);
+        // The other replica of the source has the move. It may win an election before it hears of
+        // the takeover.
+        let is_undone = scenario.is_primary(lagging) || scenario.would_claim_tag(lagging);
+        let [owner, other] = if is_undone { [lagging, 1] } else { [1, SHARDS] };
+        assert!(scenario.would_claim_tag(owner) && !scenario.would_claim_tag(other));
+        assert!(scenario.keys_of_tag(owner) > 0 && scenario.keys_of_tag(other) == 0);
     });
 }
 
