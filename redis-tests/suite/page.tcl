@@ -23,6 +23,8 @@ test "the page shows a node" ours {
     try {
         set client [Client new [dict get $server port]]
         $client SET "<b>key</b>" value
+        $client FT.CREATE "<i>books" SCHEMA title TEXT
+        $client HSET book title dune
         set page [browse http://127.0.0.1:$port/]
         assert_equal "127.0.0.1:$port" [text_of $page name]
         assert_match "primary, redis-rust *.* (Redis 8.?.*)*" [text_of $page about]
@@ -30,6 +32,7 @@ test "the page shows a node" ours {
         assert_match "* of 100 MB*" [text_of $page memory-note]
         assert_equal 1 [text_of $page clients]
         assert_match "*SET*" [text_of $page commands]
+        assert_match "&lt;i&gt;books * ready * 1 *" [text_of $page indexes]
         assert_match "*hidden*" [regexp -inline {<ul id="trouble"[^>]*>} $page]
         $client destroy
     } finally { stop_server $server }
