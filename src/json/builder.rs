@@ -1,4 +1,4 @@
-//! Makes a container from its entries, and chooses its encoding. Nested builders append to one
+//! Builds a JSON array or object, either packed or as a tree. Nested builders append to one
 //! buffer, so a small document needs no allocation for its parts.
 
 use std::sync::Arc;

@@ -127,7 +127,7 @@ impl Value {
         }
     }
 
-    /// Writes a string, an array or a null. A number is a string in RESP3, too.
+    /// Writes a string, an array or a null. Numbers are sent as strings, even in RESP3.
     pub fn write(&self, reply: &mut Reply) {
         if let Value::List(items) = self {
             reply.array(items.len());

@@ -1,6 +1,6 @@
-//! A *code* is a copy of a vector with a known error. A *narrow* code has 8 bits for each number,
-//! and a *wide* code has 32. Each code has its own scale, so codes need no training, and any two
-//! can be compared.
+//! A *code* is a quantized copy of a vector. It stores a bound of its rounding error. A *narrow*
+//! code has 8 bits for each number, and a *wide* code has 32. Each code has its own scale, so codes
+//! need no training, and any two can be compared.
 
 use std::sync::Arc;
 

@@ -12,8 +12,8 @@ use crate::data::prefetch::prefetch;
 
 pub const LAYERS_MAX: usize = 16;
 const BLOCK_NODES: u32 = 8;
-/// A block begins with the offset of each list, and its own length. The word at this index
-/// follows, with a bit for each node that exists. Then come the lists.
+/// The index of the word with a bit for each existing node. The words of a block are:
+/// `[offset of each list..., length of the block, these bits, lists...]`.
 const PRESENT: usize = BLOCK_NODES as usize + 1;
 const EMPTY_BLOCK: [u32; PRESENT + 1] = {
     let mut block = [PRESENT as u32 + 1; PRESENT + 1];

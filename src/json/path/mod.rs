@@ -92,6 +92,7 @@ impl Path {
         Path { is_limited: false, ..self }
     }
 
+    /// Whether the path has the older syntax of Redis, without `$`. Its replies have other shapes.
     pub fn is_legacy(&self) -> bool {
         self.is_legacy
     }
@@ -121,7 +122,7 @@ impl Path {
         self.select_counting(root).map(|(found, _)| found)
     }
 
-    /// Also returns the number of steps. A step is about the visit of one value.
+    /// Returns the selected values, and the work in steps. Visiting a value costs about one step.
     pub fn select_counting<'a>(&self, root: Node<'a>) -> Result<(Vec<Node<'a>>, usize), Error> {
         let mut found = Vec::new();
         let steps =

@@ -8,7 +8,7 @@ use crate::json::{Container, DEPTH_MAX, Error, Node, Number, Place, View};
 
 /// The limits treat each document as if it were this much bigger.
 const BYTES_GRANTED: usize = 64 * 1024;
-/// For each byte of the document. A step is about the visit of one value.
+/// For each byte of the document. Visiting a value costs about one step.
 const STEPS_PER_BYTE: usize = 16;
 /// For the values and their places. `$..*` repeats each byte once for each level.
 const RESULT_BYTES_PER_BYTE: usize = 2 * DEPTH_MAX;

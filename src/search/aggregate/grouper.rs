@@ -1,8 +1,8 @@
 //! GROUPBY collects its groups in a hash table. At the end of the input, it orders them by their
 //! encoded keys. So the pages of a LIMIT fit together, whichever node answers.
 //!
-//! A *partial group* is a row with the keys, and then a list of parts for each reducer. A shard
-//! sends a big group as several such rows.
+//! A *partial group* is one shard's share of a group. Its row has the GROUPBY values, and then the
+//! state of each reducer. A shard sends a big group as several such rows.
 
 use std::collections::BTreeMap;
 

@@ -140,7 +140,7 @@ impl Evaluation<'_> {
     }
 }
 
-/// Makes an error with the beginning of a client's text in its middle.
+/// Makes an error that quotes at most 128 bytes of a client's `text`.
 pub fn error_about(before: &str, text: &[u8], after: &str) -> Error {
     let shown = String::from_utf8_lossy(&text[..text.len().min(128)]);
     Error::Custom(format!("{before}{shown}{after}").into())

@@ -70,7 +70,7 @@ pub struct Postings {
 /// The postings of one field.
 struct Column {
     values: Values,
-    /// The documents that have the field. Is kept only with INDEXMISSING.
+    /// The documents that have the field. `None` unless the field has INDEXMISSING.
     present: Option<DocSet>,
 }
 

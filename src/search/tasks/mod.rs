@@ -8,7 +8,7 @@
 //! | `selection.rs` | which documents match |
 //! | `ranking.rs`, `best.rs` | how many match, and which are the best |
 //! | `search.rs`, `rows.rs` | FT.SEARCH, and the form of its results |
-//! | `aggregation.rs` | FT.AGGREGATE: feeds the pipeline, and ends each batch of a cursor |
+//! | `aggregation.rs` | FT.AGGREGATE and FT.CURSOR READ: passes the matches through the steps |
 //! | `tally.rs` | sums over all shards, for `info.rs` and `terms.rs` |
 
 pub mod aggregation;

@@ -227,7 +227,8 @@ impl VectorIndex {
     pub fn end_load(&mut self) {
         let Stage::Loading(loader) = &self.stage else { return };
         let loaded = loader.loaded();
-        // Unclaimed nodes have no vectors, so many of them would leave holes that cannot be mended.
+        // A saved node is removed if no key has its vector. Many such removals would leave the
+        // graph badly connected, so it is built again.
         let is_usable = loader.is_complete()
             && self.unused.len() <= u64::from(loaded / 4)
             && self.irregular.min().is_none_or(|node| node >= loaded);

@@ -95,8 +95,8 @@ impl Probe {
         }
     }
 
-    /// Redis reports 32 bits for all types but FLOAT64. Rounding keeps the order of a distance and
-    /// its bound.
+    /// Redis reports distances as 32-bit floats, unless the vectors are FLOAT64. A rounded lower
+    /// bound is still at most the rounded distance.
     fn rounded(&self, distance: f64) -> f64 {
         if self.element == Element::F64 { distance } else { f64::from(distance as f32) }
     }

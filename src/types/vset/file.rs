@@ -7,6 +7,8 @@
 //! layer:    number of links, capacity, ID..., [the worst link, in version 1]
 //! ```
 //!
+//! The *body* has the quantized numbers. A *word* is an unsigned integer of 64 bits.
+//!
 //! Redis refuses a link without an opposite one. So each list that we write has the node's own
 //! links first, and then the missing opposites. The numbers of own links follow at the end, where
 //! Redis ignores them. We write version 0, for which Redis finds the worst links itself.

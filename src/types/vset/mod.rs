@@ -11,7 +11,8 @@
 //!
 //! - The set of a key is not empty. Its elements have the nodes `0..len`.
 //! - A clone shares all big parts with its original, until one of them changes.
-//! - Equal sets may have different graphs, so no write depends on the links.
+//! - A replica may have another graph for the same elements. So the graph never decides the result
+//!   of a write.
 
 mod attributes;
 mod file;
