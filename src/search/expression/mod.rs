@@ -21,6 +21,7 @@ use std::sync::Arc;
 use functions::Function;
 use operators::Operator;
 
+use super::schema::arguments::{error, shown};
 use super::value::Value;
 use super::work::Allowance;
 use crate::resp::Error;
@@ -142,8 +143,7 @@ impl Evaluation<'_> {
 
 /// Makes an error that quotes at most 128 bytes of a client's `text`.
 pub fn error_about(before: &str, text: &[u8], after: &str) -> Error {
-    let shown = String::from_utf8_lossy(&text[..text.len().min(128)]);
-    Error::Custom(format!("{before}{shown}{after}").into())
+    error(format_args!("{before}{}{after}", shown(text)))
 }
 
 fn missing(name: &[u8]) -> Error {
