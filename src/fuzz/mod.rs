@@ -10,6 +10,7 @@ mod bench;
 mod bus;
 mod certificates;
 mod forger;
+mod graphs;
 mod lua;
 mod rdb;
 mod replies;
@@ -67,6 +68,7 @@ targets! {
     bus::nodes_conf from bus::file_seeds,
     shared::shared_items from shared::seeds,
     search::search from search::seeds,
+    graphs::graphs from graphs::seeds,
     certificates::certificates from Vec::new,
     lua::cjson from lua::cjson_seeds,
     lua::cmsgpack from lua::cmsgpack_seeds,

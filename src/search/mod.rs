@@ -33,7 +33,7 @@ pub mod saving;
 pub mod schema;
 pub mod tasks;
 mod value;
-mod vectors;
+pub mod vectors;
 pub mod work;
 
 pub use indexes::Indexes;

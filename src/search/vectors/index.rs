@@ -13,8 +13,8 @@ use crate::search::work::Allowance;
 use crate::search::{DocId, DocSet};
 
 /// A scan of fewer vectors is about as fast as a walk, and exact. A graph is built from this size
-/// on, and dropped below half of it.
-pub const GRAPH_NODES_MIN: u64 = 1024;
+/// on, and dropped below half of it. The inputs of the fuzzer have few vectors.
+pub const GRAPH_NODES_MIN: u64 = if cfg!(fuzzing) { 8 } else { 1024 };
 /// An insertion takes about as long as so many removals.
 const REMOVALS_PER_INSERTION: u64 = 3;
 /// The work of the loop for one change of a node.

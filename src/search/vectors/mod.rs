@@ -35,5 +35,7 @@ pub use linker::Linker;
 pub use probe::Probe;
 pub use spec::{InfoValue, Spec};
 pub use walk::Walk;
+#[cfg(any(test, fuzzing))]
+pub use {image::seed as checksum_seed, nodes::fingerprint};
 
 type NodeSet = roaring::RoaringBitmap;
