@@ -203,18 +203,20 @@ pub fn defaults() -> Config {
 }
 
 /// `--local-cluster`: runs three primaries with one replica each, until SIGINT, SIGTERM or SIGHUP.
-/// The nodes use consecutive ports from `config.port` on, and the first node serves the page and
-/// the standalone port. If one of these ports is taken, all nodes use free ports.
+/// The nodes use consecutive ports from `port` and `cluster-port` on. The first node serves the
+/// page and the standalone port. If one of these ports is taken, all nodes use free ports.
 /// Prints the addresses to standard output.
 pub fn run(config: &Config) -> io::Result<()> {
     const PRIMARIES: usize = 3;
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     crate::process::Signals::unblock()?;
-    let start = |first_port: u16, http_port: u16, standalone_port: u16| {
+    let start = |[first_port, first_bus_port, http_port, standalone_port]: [u16; 4]| {
         Cluster::of(PRIMARIES, 1, |index| {
-            let port = if first_port == 0 { None } else { first_port.checked_add(index as u16) };
-            let mut config = config.clone().port(port.unwrap_or(0)).http_port(http_port);
+            let nth =
+                |first: u16| first.checked_add(index as u16).filter(|_| first > 0).unwrap_or(0);
+            let mut config = config.clone().port(nth(first_port)).http_port(http_port);
             config = config.standalone_port(standalone_port);
+            config.cluster_port = nth(first_bus_port);
             if index > 0 {
                 (config.standalone_port, config.startup.any_standalone_port) = (0, false);
                 (config.http_port, config.startup.any_http_port) = (0, false);
@@ -222,9 +224,10 @@ pub fn run(config: &Config) -> io::Result<()> {
             config
         })
     };
-    let started = start(config.port, config.http_port, config.standalone_port);
+    let started =
+        start([config.port, config.cluster_port, config.http_port, config.standalone_port]);
     let cluster = started.or_else(|error| match error.kind() {
-        io::ErrorKind::AddrInUse => start(0, 0, 0),
+        io::ErrorKind::AddrInUse => start([0; 4]),
         _ => Err(error),
     })?;
     let (primaries, replicas) = cluster.nodes().split_at(PRIMARIES);

@@ -206,7 +206,7 @@ fn a_local_cluster_runs_until_it_is_interrupted() {
     // A port that is taken must not stop a newcomer.
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();
-    let mut running = start(&["--local-cluster", "--port", &port], "", 0);
+    let mut running = start(&["--local-cluster", "--port", &port, "--cluster-port", &port], "", 0);
     let lines = lines_until(&mut running, "Ctrl-C");
     let after = |words: &str| lines.iter().find_map(|line| line.split_once(words)).unwrap().1;
     let address = format!("127.0.0.1:{}", after("redis-cli -c -p "));
