@@ -16,7 +16,12 @@ proc repair_now {tag setup {options {}}} {
     write_keys $keys
     if {[catch {
         eval $setup
-        run_fix [node 0] {*}$options
+        # If DELSLOTS finds no owner, redis-cli asks the node again. It gives up if a heartbeat has
+        # named the new owner in between. The slot is covered then, so this happens only once.
+        if {[string match "*Slot $slot is already unassigned*" [run_fix [node 0] {*}$options]]} {
+            wait_for_cluster
+            run_fix [node 0] {*}$options
+        }
         wait_for_cluster
         assert {[no_open_slots]}
         cluster_cli check [[node 1] address]
