@@ -163,14 +163,14 @@ with_nodes 2 {cluster-node-timeout 1500} {
         set mixed [keys_of_tag mixed 20]
         write_keys $mixed
         set slot [key_slot "{mixed}"]
-        if {[owner_of $slot] ne $theirs} {
-            if {![theirs_accepts_ours]} { skip "DUMP has version [payload_version $ours]" }
-        }
+        if {![theirs_accepts_ours]} { skip "DUMP has version [payload_version $ours]" }
         set source [owner_of $slot]
         set target [expr {$source eq $theirs ? $ours : $theirs}]
         $target CLUSTER SETSLOT $slot IMPORTING [dict get $::ids $source]
         $source CLUSTER SETSLOT $slot MIGRATING [dict get $::ids $target]
-        set names [$source CLUSTER GETKEYSINSLOT $slot 10]
+        # The node with most keys becomes the owner. That must be Redis, which deletes its keys if it
+        # hears of another owner before the next command of redis-cli.
+        set names [$source CLUSTER GETKEYSINSLOT $slot [expr {$source eq $theirs ? 5 : 15}]]
         assert_equal OK [$source MIGRATE 127.0.0.1 [$target port] "" 0 5000 KEYS {*}$names]
         catch {cluster_cli_raw fix [$ours address] --cluster-yes}
         wait_for_cluster
