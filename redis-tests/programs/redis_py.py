@@ -83,12 +83,17 @@ def cache(protocol, port):
     def becomes(value, key="a"):
         wait_until(f"{key} to become {value}", lambda: reader.get(key) == value)
 
+    def expire_while_cached():
+        writer.set("a", "brief", px=30)
+        # A slow reader misses the value.
+        wait_until("a to change", lambda: reader.get("a") in ("brief", None))
+
     for change, value in [
         (lambda: writer.set("a", "x"), "x"),
         (lambda: writer.append("a", "y"), "xy"),
         (lambda: writer.rename("b", "a"), "2"),
-        (lambda: writer.set("a", "z", px=30), "z"),
-        (lambda: None, None),
+        (lambda: writer.set("a", "z"), "z"),
+        (expire_while_cached, None),
         (lambda: writer.set("a", "1"), "1"),
         (lambda: writer.delete("a"), None),
     ]:
@@ -269,6 +274,7 @@ def threads_and_handlers(protocol, port):
     pubsub = server.pubsub(ignore_subscribe_messages=True)
     pubsub.subscribe(c=lambda message: got.put(("c", message["data"])))
     pubsub.psubscribe(**{"d*": lambda message: got.put((message["channel"], message["data"]))})
+    wait_until("the subscriptions", lambda: server.pubsub_numpat() == 1)
     thread = pubsub.run_in_thread(sleep_time=0.01, daemon=True)
     for n in range(100):
         server.publish("c", n)
