@@ -85,7 +85,7 @@ proc start_container {root volume address port arguments} {
     set command [list --port $port --bind $address --bind-source-addr $address {*}$arguments]
     set all [container_arguments $root $volume {--setuid 999 --setgid 999} {} $command]
     set server [launch [new_dir] $all /dev/null unshare]
-    return [wait_for_container $server [list exec redis-cli -h $address -p $port PING]]
+    return [wait_for_container $server [list exec redis-cli -e -h $address -p $port PING]]
 }
 
 # Runs `body` while a container runs as with `docker run`: as root, and with a network of its own.
