@@ -91,6 +91,8 @@ with_nodes 6 $directives {
     test "redis-cli rebalances masters that have replicas" {
         lassign [masters] first second
         reshard $first $second 60
+        # redis-cli tells only the masters, and refuses to rebalance while a replica disagrees.
+        wait_for_cluster
         cluster_cli rebalance [$first address] --cluster-threshold 1
         wait_for_replicas
         cluster_cli check [$first address]
