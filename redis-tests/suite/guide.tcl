@@ -105,6 +105,7 @@ test "guide: a group takes over from Redis with Sentinel while an application co
         wait_for "the Sentinels to find each other" {
             [string match "OK 3 *" [ask_once $asked SENTINEL CKQUORUM mymaster]]
         } 20000
+        wait_for "the first order" {[regexp -line {^\d+ \d+$} [server_output $application]]} 20000
         # A shell keeps the function of the first block for the last one.
         set functions [lindex [split $copy \n] 0]\n
         run_guide $dir $names $copy$refuse
