@@ -74,7 +74,8 @@ pub fn bloom_chunks(input: &[u8]) -> bool {
 pub fn chunk_seeds() -> Seeds {
     let mut bench = Bench::new();
     bench.line("BF.INSERT k CAPACITY 1 ITEMS a b c");
-    vec![[&strings(&bench.line("BF.SCANDUMP k 0"))[0], &b"||5||bits"[..]].concat()]
+    let header = strings(&bench.line("BF.SCANDUMP k 0")).remove(0);
+    ["||5||bits", "||17||layer #2", ""].map(|chunk| [&header, chunk.as_bytes()].concat()).into()
 }
 
 /// The input has the attributes of an element, a line end, and a filter of VSIM.

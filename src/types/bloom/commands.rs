@@ -271,8 +271,10 @@ pub fn loadchunk(ctx: &mut Context<'_>) -> Result<(), Error> {
     let stored = write(&mut ctx.core.keyspace, ctx.client.db, &key)?;
     if cursor == 1 {
         let filter = file::from_header(data).ok_or_else(file::bad_data)?;
-        // With the usual expansion, the earlier layers together are smaller than the last one.
-        if filter.bytes() / 2 > room(ctx) {
+        // RESTORE would refuse a bigger layer. With the usual expansion, the earlier layers
+        // together are smaller than the last one.
+        let mut sizes = filter.layers.iter().map(|it| it.shape.bytes).chain([filter.bytes() / 2]);
+        if sizes.any(|bytes| bytes > room(ctx)) {
             return Err(too_big());
         }
         store(ctx, &key, Box::new(filter));
