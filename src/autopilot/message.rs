@@ -40,7 +40,7 @@ pub(super) enum Message {
 #[serde(default)]
 pub(super) struct Stored {
     pub(super) acceptor: Acceptor,
-    /// Only in a file of release 0.1.0.
+    /// Only in a file of a build without shared items.
     #[serde(skip_serializing)]
     pub(super) switches: Switches,
 }

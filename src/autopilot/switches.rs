@@ -47,8 +47,8 @@ impl Switch {
     }
 }
 
-/// The two items as release 0.1.0 writes them into nodes.conf, and demands them in messages: the
-/// number of each version, which is odd if the switch is on.
+/// The two items as a build without shared items writes them into nodes.conf, and demands them in
+/// messages: the number of each version, which is odd if the switch is on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Switches {
     #[serde(deserialize_with = "bounds::counter")]
