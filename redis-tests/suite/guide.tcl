@@ -20,7 +20,7 @@ test "guide: a cluster of three nodes" ours {
     lassign [guide_commands cluster] create use
     set run {cd "$1" && set -e && eval "$2"}
     try {
-        set output [exec bash -c $run bash $dir [string map $names $create] 2>@1]
+        set output [exec timeout 60 bash -c $run bash $dir [string map $names $create] 2>@1]
         assert_match "*All 16384 slots covered*" $output
         wait_for_guide_cluster $ports
         assert_equal OK [exec bash -c $run bash $dir [string map $names $use]]
