@@ -203,3 +203,30 @@ with_nodes 2 {cluster-node-timeout 1500} {
         }
     }
 }
+
+# A node of Redis deletes its keys if it hears of the new owner before the next command of redis-cli.
+test "our node does not announce the slot that redis-cli gives it in a repair" {
+    with_nodes 1 {} {
+        set ours [node 0]
+        set theirs [add_node {} [other_program]]
+        form_cluster
+        set slot [key_slot a]
+        $ours CLUSTER SETSLOT $slot IMPORTING [$theirs id]
+        $ours ASKING
+        $ours SET a 1
+        # A stopped node sends no pings, so each further pong is an announcement.
+        $theirs pause
+        wait_for "an unanswered ping" {[regexp { master - [1-9]} [$ours CLUSTER NODES]]} 20000
+        $ours CLUSTER SETSLOT $slot STABLE
+        set pongs [cluster_field $ours cluster_stats_messages_pong_sent]
+        $ours MULTI
+        foreach command [list "DELSLOTS $slot" "ADDSLOTS $slot" BUMPEPOCH] { $ours CLUSTER {*}$command }
+        $ours EXEC
+        # The new versions take some turns of the event loop.
+        for {set turn 0} {$turn < 20} {incr turn} { assert_equal 1 [$ours GET a] }
+        assert_equal $pongs [cluster_field $ours cluster_stats_messages_pong_sent]
+        $theirs resume
+        wait_for_cluster
+        assert_error "MOVED $slot *:[$ours port]" {$theirs GET a}
+    }
+}

@@ -28,6 +28,8 @@ const WAIT_MS: u64 = 1000;
 const RELAY_MS: u64 = 200;
 /// A handshake usually ends within this time.
 const HANDSHAKE_MS: u64 = 1000;
+/// About one second, which is enough for the next commands of redis-cli.
+const QUIET_TICKS: u8 = 10;
 
 /// The state of this file. Only `former_shards` survives a restart.
 #[derive(Debug, Default)]
@@ -40,6 +42,8 @@ pub(super) struct Ownership {
     pub former_shards: Vec<ShardId>,
     /// The whole maps that were sent lately. Each cron run subtracts [`MAPS_PER_TICK_MAX`].
     sent_maps: usize,
+    /// For so many cron runs, only heartbeats spread the versions of this node.
+    quiet_ticks: u8,
     /// The shard that has got the last slots of this shard. This node joins it.
     pub heir: Option<ShardId>,
     /// When a slot was last given from or to this shard.
@@ -121,6 +125,12 @@ impl Cluster {
         env: Env,
     ) -> Result<(), Refusal> {
         self.follow_role(env);
+        // `redis-cli --cluster fix` sends ADDSLOTS and BUMPEPOCH here, and then DELSLOTS to the
+        // former owner. A node of Redis deletes its keys if it hears of the claim in between. Each
+        // announcement has all claims, and the new epoch causes one for the other slots.
+        if command == Command::AddSlots && self.leaders.is_mixed() {
+            self.ownership.quiet_ticks = QUIET_TICKS;
+        }
         self.with_slot_map(env, |states, cx| {
             states.note_trimmed(cx);
             states.execute(command, slots, cx)
@@ -152,10 +162,11 @@ impl Cluster {
         self.on_new_rows(&changed, &statuses);
 
         self.mark(Todo::SLOTS);
-        if changes.has_gained && self.bump_epoch() {
+        let may_announce = self.ownership.quiet_ticks == 0;
+        if changes.has_gained && self.bump_epoch() && may_announce {
             self.mark(Todo::ANNOUNCE);
         }
-        if !changes.announced.is_empty() {
+        if !changes.announced.is_empty() && may_announce {
             self.announce_versions(&changes.announced);
         }
         // An ended shard changes the map again.
@@ -275,6 +286,7 @@ impl Cluster {
 
     pub(super) fn slots_cron(&mut self, env: Env) {
         self.ownership.sent_maps = self.ownership.sent_maps.saturating_sub(MAPS_PER_TICK_MAX);
+        self.ownership.quiet_ticks = self.ownership.quiet_ticks.saturating_sub(1);
         self.follow_successor();
         if self.router().is_replaced() && self.peers.nodes.len() == 1 {
             self.begin_own_term();
