@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [kubernetes, compose, upgrade, redis, valkey, applications, seeds, models, asan, miri, fuzz]
+        part: [kubernetes, compose, archive, upgrade, redis, valkey, applications, seeds, models, asan, miri, fuzz]
         include:
           - { part: redis, suite: redis/redis, tag: 7.2.6, variable: REDIS_SOURCE }
           - { part: valkey, suite: valkey-io/valkey, tag: 9.1.0, variable: VALKEY_SOURCE }
@@ -34,6 +34,10 @@ jobs:
           git clone --depth 1 --branch ${{ matrix.tag }} \
             "$GITHUB_SERVER_URL/${{ matrix.suite }}" "$RUNNER_TEMP/suite"
           echo "${{ matrix.variable }}=$RUNNER_TEMP/suite" >>"$GITHUB_ENV"
+
+      # Only the newest glibc has its source in the package lists.
+      - if: matrix.part == 'archive'
+        run: sudo apt-get update && sudo apt-get install --yes libc6-dev
 
       - if: matrix.part == 'miri'
         run: |
