@@ -1,5 +1,7 @@
 //! The saved graph of a VECTOR field.
 
+use std::sync::{LazyLock, Mutex};
+
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Seeds;
@@ -12,6 +14,9 @@ use crate::search::work::Allowance;
 
 const DOCS: DocId = 24;
 
+/// A thread that ends during the sanitizer's last search would look like a leak.
+static LINKER: LazyLock<Mutex<Linker>> = LazyLock::new(Mutex::default);
+
 fn blob(id: DocId) -> Vec<u8> {
     [id % 5 + 1, id / 5].map(|number| (number as f32).to_le_bytes()).concat()
 }
@@ -23,7 +28,7 @@ pub fn graphs(input: &[u8]) -> bool {
     let args = OwnedArgs::from_parts(words.map(str::as_bytes));
     let spec = Spec::parse(&mut Cursor::new(args.args(), 0)).unwrap();
     let chunk = [input, &xxh3_64_with_seed(input, checksum_seed(&spec)).to_le_bytes()].concat();
-    let (mut index, mut linker) = (VectorIndex::new(&spec), Linker::default());
+    let (mut index, mut linker) = (VectorIndex::new(&spec), LINKER.lock().unwrap());
     let is_accepted = with_bounded_memory(input, || index.load_chunk(&chunk)).is_ok();
     (0..DOCS).for_each(|id| _ = index.set(id, &[&blob(id)]));
     index.end_load();
