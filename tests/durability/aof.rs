@@ -581,11 +581,14 @@ fn damage_to_synced_commands_stops_the_start() {
         assert_eq!(&fs::read(&file).expect("a file"), bytes);
     }
     // After a repair, the same positions get new bytes, which a power loss may damage.
-    fs::write(&file, &damaged[..512]).expect("a file");
-    Node::with(config(dir.path(), &[])).stop();
-    fs::write(&file, &damaged).expect("a file");
-    let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("GET a", "\"1\"")]);
+    for bytes in [&damaged[..512], &damaged] {
+        fs::write(&file, bytes).expect("a file");
+        let node = Node::with(config(dir.path(), &[]));
+        let mut client = node.connect();
+        wait_until("the load ends", || field(&mut client, "loading") == "0");
+        client.expect(&[("GET a", "\"1\"")]);
+        node.stop();
+    }
 }
 
 #[test]
