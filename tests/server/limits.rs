@@ -200,6 +200,18 @@ fn only_an_idle_client_is_closed_after_the_timeout() {
 }
 
 #[test]
+fn used_memory_leaves_out_the_text_of_info() {
+    let settings = [("maxmemory-policy", "allkeys-random"), ("maxmemory-eviction-tenacity", "100")];
+    let node = Node::configured(&settings);
+    let mut client = node.connect();
+    let limit = number(&mut client, "used_memory") + 200_000;
+    client.run(&format!("CONFIG SET maxmemory {limit}"));
+    (0..1000).for_each(|key| _ = client.run(&format!("SETRANGE {key} 500 x")));
+    let used = number(&mut client, "used_memory");
+    assert!(number(&mut client, "evicted_keys") > 0 && used < limit + 4096, "{used} of {limit}");
+}
+
+#[test]
 fn each_policy_evicts_only_the_keys_that_it_may() {
     let value = "x".repeat(10_000);
     let policies = "allkeys-lru allkeys-lrm allkeys-lfu allkeys-random \

@@ -24,7 +24,7 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
     fields.add("mem_replication_backlog", backlog_bytes);
     fields.add("mem_total_replication_buffers", log_bytes);
     fields.add("mem_clients_slaves", replicas_bytes);
-    fields.add("mem_clients_normal", totals.clients_bytes);
+    fields.add("mem_clients_normal", totals.usage.clients_bytes);
     fields.add("mem_cluster_links", core.cluster_links_bytes());
     fields.add("mem_cluster_slot_export", core.migration.slots.unsent_bytes(&core.clients));
     fields.add("mem_aof_buffer", filed_bytes);
@@ -37,8 +37,7 @@ pub(super) fn memory(core: &Core, totals: &Totals, fields: &mut Fields) {
 }
 
 fn used(core: &Core, totals: &Totals, fields: &mut Fields) {
-    let usage = core.memory_usage(totals.clients_bytes, totals.dbs.clone());
-    let system = &core.stats.system;
+    let (usage, system) = (&totals.usage, &core.stats.system);
     fields.add_size("used_memory", usage.used_bytes as u64);
     fields.add_size("used_memory_rss", system.rss_bytes as u64);
     fields.add_size("used_memory_peak", usage.peak_bytes as u64);

@@ -13,7 +13,7 @@ use bitflags::bitflags;
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::core::Core;
-use crate::memory::DbOverhead;
+use crate::memory::MemoryUsage;
 use crate::observe::fields::Fields;
 pub use server::cluster_fields;
 
@@ -54,8 +54,8 @@ bitflags! {
 /// The figures that are summed over all clients or databases, or that depend on the asking client.
 #[derive(Default)]
 struct Totals {
-    clients_bytes: usize,
-    dbs: Vec<DbOverhead>,
+    /// Measured before the reply takes memory. Otherwise a full node would seem too full.
+    usage: MemoryUsage,
     /// The port of the asking client, if that is a port of Sentinel.
     sentinel_port: Option<u16>,
     /// The same for the standalone port.
@@ -128,8 +128,7 @@ impl Core {
         let standalone_port = standalone.map(|it| self.ports.standalone[index(it)]);
         let mut totals = Totals { sentinel_port, standalone_port, ..Totals::default() };
         if sections.contains(Sections::MEMORY) {
-            totals.clients_bytes = self.clients.memory(running);
-            totals.dbs = self.memory.dbs(&self.keyspace);
+            totals.usage = self.usage_with_dbs(running);
         }
         let mut text = String::with_capacity(TEXT_BYTES);
         let mut fields = Fields::default();
@@ -143,14 +142,14 @@ impl Core {
 
     /// Returns the fields of the given sections.
     pub fn info_fields(&self, sections: Sections) -> Fields {
-        let totals = Totals {
-            clients_bytes: self.clients.memory(None),
-            dbs: self.memory.dbs(&self.keyspace),
-            ..Totals::default()
-        };
+        let totals = Totals { usage: self.usage_with_dbs(None), ..Totals::default() };
         let mut fields = Fields::default();
         sections.selected().for_each(|(_, _, fill)| fill(self, &totals, &mut fields));
         fields
+    }
+
+    fn usage_with_dbs(&self, running: Option<&Client>) -> MemoryUsage {
+        self.memory_usage(self.clients.memory(running), self.memory.dbs(&self.keyspace))
     }
 }
 
