@@ -56,6 +56,13 @@ impl Node {
         Client::connect(self.address())
     }
 
+    /// Like `connect`, and waits until the node has loaded its files.
+    pub fn connect_loaded(&self) -> Client {
+        let mut client = self.connect();
+        wait_until("the load ends", || field(&mut client, "loading") == "0");
+        client
+    }
+
     /// A new RESP3 connection.
     pub fn connect_resp3(&self) -> Client {
         self.connect().resp3()

@@ -68,7 +68,7 @@ fn time_us(client: &mut Client) -> u64 {
 fn commands_are_written_as_by_redis() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.run("DEBUG SET-ACTIVE-EXPIRE 0");
     let file = part(dir.path(), "1.incr.aof");
     let mut seen = 0;
@@ -145,7 +145,7 @@ fn replies_arrive_while_the_client_keeps_writing() {
 fn written_changes_do_not_count_as_used_memory() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     let value = "x".repeat(20_000);
     for _ in 0..1000 {
         client.call(&["SET", "key", &value]);
@@ -161,7 +161,7 @@ fn a_damaged_end_is_cut_off_and_damage_elsewhere_stops_the_start() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = part(dir.path(), "1.incr.aof");
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("SET a 1", "OK"), ("SET b 2", "OK")]);
+    node.connect_loaded().expect(&[("SET a 1", "OK"), ("SET b 2", "OK")]);
     node.stop();
     let whole = fs::read(&file).expect("a file");
     let set = encode(&["SET", "a", "3"]);
@@ -172,7 +172,7 @@ fn a_damaged_end_is_cut_off_and_damage_elsewhere_stops_the_start() {
         let error = refusal(dir.path(), &[("aof-load-truncated", "no")]);
         assert!(error.starts_with("Unexpected end of file reading the append only"), "{error}");
         let node = Node::with(config(dir.path(), &[]));
-        node.connect().expect(&[("GET a", "\"1\""), ("GET b", "\"2\"")]);
+        node.connect_loaded().expect(&[("GET a", "\"1\""), ("GET b", "\"2\"")]);
         node.stop();
         assert_eq!(fs::read(&file).expect("a file"), whole);
     }
@@ -193,7 +193,7 @@ fn a_lost_block_is_found_behind_a_long_value() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = part(dir.path(), "1.incr.aof");
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("SET a 1", "OK")]);
+    node.connect_loaded().expect(&[("SET a 1", "OK")]);
     node.stop();
     let whole = fs::read(&file).expect("a file");
     let write = |value: &str, wrong: std::ops::Range<usize>| {
@@ -208,7 +208,7 @@ fn a_lost_block_is_found_behind_a_long_value() {
     let long = "x".repeat(100_000_usize.next_multiple_of(512) - head - whole.len());
     write(&long, 0..512);
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("GET a", "\"1\""), ("EXISTS b c", "(integer) 0")]);
+    node.connect_loaded().expect(&[("GET a", "\"1\""), ("EXISTS b c", "(integer) 0")]);
     node.stop();
     assert_eq!(fs::read(&file).expect("a file"), whole);
     let kept = fs::read(part(dir.path(), "1.incr.aof.lost")).expect("a copy");
@@ -223,7 +223,7 @@ fn a_lost_block_is_found_behind_a_long_value() {
     bytes[whole.len()..1024].fill(0);
     fs::write(&file, bytes).expect("a file");
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("GET a", "\"1\""), ("EXISTS c", "(integer) 0")]);
+    node.connect_loaded().expect(&[("GET a", "\"1\""), ("EXISTS c", "(integer) 0")]);
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn the_file_is_not_synced_while_a_snapshot_is_written() {
     let dir = tempfile::tempdir().expect("a directory");
     let directives = [("appendfsync", "always"), ("save", ""), ("rdb-key-save-delay", "100000000")];
     let node = Node::with(config(dir.path(), &directives));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.run("CONFIG SET no-appendfsync-on-rewrite yes");
     client.expect(&[("SET a 1", "OK"), ("WAITAOF 1 0 0", "[(integer) 1, (integer) 0]")]);
     client.run("BGSAVE");
@@ -247,7 +247,7 @@ fn the_file_is_not_synced_while_a_snapshot_is_written() {
 fn a_command_that_fails_in_the_file_is_counted_or_ends_the_node() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("SET text x", "OK")]);
+    node.connect_loaded().expect(&[("SET text x", "OK")]);
     node.stop();
     append(&part(dir.path(), "1.incr.aof"), &encode(&["INCR", "text"]));
     let node =
@@ -266,7 +266,7 @@ fn a_rewrite_keeps_all_data_in_both_formats() {
         let dir = tempfile::tempdir().expect("a directory");
         let directives = [("aof-use-rdb-preamble", preamble)];
         let node = Node::with(config(dir.path(), &directives));
-        let mut client = node.connect();
+        let mut client = node.connect_loaded();
         for line in [
             "SET string a\\x00b",
             "SET number 17 PXAT 9999999999999",
@@ -301,7 +301,7 @@ fn a_rewrite_keeps_all_data_in_both_formats() {
         assert_eq!(client.run("DEBUG DIGEST").text(), digest);
         node.stop();
         let node = Node::with(config(dir.path(), &directives));
-        let mut client = node.connect();
+        let mut client = node.connect_loaded();
         assert_eq!(client.run("DEBUG DIGEST").text(), digest);
         assert_eq!(client.run("XPENDING stream group").items()[0].int(), 1);
     }
@@ -311,7 +311,7 @@ fn a_rewrite_keeps_all_data_in_both_formats() {
 fn the_file_can_be_switched_on_and_off_at_run_time() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[("appendonly", "no")]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.expect(&[("SET before 1", "OK"), ("CONFIG SET appendonly yes", "OK")]);
     client.expect(&[("SET meanwhile 1", "OK")]);
     wait_for_rewrite(&mut client);
@@ -320,7 +320,7 @@ fn the_file_can_be_switched_on_and_off_at_run_time() {
     assert_eq!(field(&mut client, "aof_enabled"), "0");
     node.stop();
     let node = Node::with(config(dir.path(), &[]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     assert_eq!(client.run("EXISTS before meanwhile after").int(), 3);
     assert_eq!(client.run("EXISTS off").int(), 0);
 }
@@ -331,7 +331,7 @@ fn a_client_that_waits_for_the_removal_of_old_parts_is_served_again() {
     let directives =
         [("appendonly", "no"), ("aof-disable-auto-gc", "yes"), ("rdb-key-save-delay", "2000000")];
     let node = Node::with(config(dir.path(), &directives));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.expect(&[("SET a 1", "OK"), ("CONFIG SET appendonly yes", "OK")]);
     // The first base is not complete yet, so replies do not wait for the file.
     client.expect(&[("DEBUG AOF-FLUSH-SLEEP 300000", "OK"), ("SET b 1", "OK")]);
@@ -344,17 +344,17 @@ fn older_files_become_the_first_base() {
     // A file in the format of Redis 6.
     fs::write(dir.path().join("appendonly.aof"), encode(&["SET", "old", "1"])).expect("a file");
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("GET old", "\"1\"")]);
+    node.connect_loaded().expect(&[("GET old", "\"1\"")]);
     node.stop();
     assert!(manifest(dir.path()).starts_with("file appendonly.aof seq 1 type b\n"));
     // Unlike Redis, the node loads the snapshot if there is no append-only file.
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[("appendonly", "no"), ("save", "3600 1")]));
-    node.connect().expect(&[("SET saved 1", "OK"), ("SAVE", "OK")]);
+    node.connect_loaded().expect(&[("SET saved 1", "OK"), ("SAVE", "OK")]);
     node.stop();
     for _ in 0..2 {
         let node = Node::with(config(dir.path(), &[]));
-        node.connect().expect(&[("GET saved", "\"1\"")]);
+        node.connect_loaded().expect(&[("GET saved", "\"1\"")]);
         node.stop();
         let _ = fs::remove_file(dir.path().join("dump.rdb"));
     }
@@ -382,7 +382,7 @@ fn messages_wait_until_their_changes_are_in_the_file() {
 fn a_rewrite_that_fails_leaves_everything_as_it_was() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[("rdb-key-save-delay", "10000000")]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.expect(&[("SET key value", "OK")]);
     client.run("BGREWRITEAOF");
     client.expect(&[("DEBUG STOP-SAVING", "OK")]);
@@ -405,7 +405,7 @@ fn scripts_in_the_file_write_on_a_read_only_replica() {
     let increment = script("redis.call('incr', KEYS[1])");
     fs::write(dir.path().join("appendonly.aof"), [set, increment].concat()).expect("a file");
     let node = Node::with(config(dir.path(), &[("replicaof", "127.0.0.1 1")]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.expect(&[("GET key", "\"101\""), ("DEBUG LOADAOF", "OK"), ("GET key", "\"101\"")]);
     assert_eq!(field(&mut client, "rdb_changes_since_last_save"), "0");
 }
@@ -417,7 +417,7 @@ fn scripts_in_the_file_write_on_a_cluster_node() {
     let script = encode(&["EVAL", text, "1", "key"]);
     fs::write(dir.path().join("appendonly.aof"), script).expect("a file");
     let node = Node::with(config(dir.path(), &[("cluster-enabled", "yes")]));
-    node.connect().expect(&[("DBSIZE", "(integer) 2")]);
+    node.connect_loaded().expect(&[("DBSIZE", "(integer) 2")]);
 }
 
 #[test]
@@ -464,7 +464,7 @@ fn switching_on_does_not_use_the_base_of_an_earlier_rewrite() {
     let dir = tempfile::tempdir().expect("a directory");
     let directives = [("appendonly", "no"), ("rdb-key-save-delay", "300000")];
     let node = Node::with(config(dir.path(), &directives));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.run("SET before 1");
     client.run("BGREWRITEAOF");
     client.expect(&[("SET gap 1", "OK"), ("CONFIG SET appendonly yes", "OK")]);
@@ -476,7 +476,7 @@ fn switching_on_does_not_use_the_base_of_an_earlier_rewrite() {
 fn removed_files_are_written_again() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[("appendfsync", "no")]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.expect(&[("SET a 1", "OK")]);
     for (name, next) in [("manifest", 2), ("2.base.rdb", 3), ("3.incr.aof", 4)] {
         fs::remove_file(part(dir.path(), name)).expect("a file");
@@ -487,7 +487,7 @@ fn removed_files_are_written_again() {
     fs::remove_dir_all(dir.path().join("appendonlydir")).expect("a directory");
     node.stop();
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("GET a", "\"1\"")]);
+    node.connect_loaded().expect(&[("GET a", "\"1\"")]);
 }
 
 /// Replaces the directory of the parts with a file, so that repairs fail. Returns the path.
@@ -506,7 +506,7 @@ fn block_directory(dir: &Path, client: &mut Client) -> PathBuf {
 fn a_lost_file_prevents_the_end_and_is_repaired_soon_after_failures() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.expect(&[("SET a 1", "OK")]);
     let obstacle = block_directory(dir.path(), &mut client);
     assert!(client.run("SET b 1").error().starts_with("MISCONF"));
@@ -558,7 +558,7 @@ fn a_refused_start_names_the_file_the_position_and_the_remedy() {
     // A crash before the first manifest leaves this file.
     fs::write(dir.path().join("appendonlydir/temp-appendonly.aof.new"), "").expect("a file");
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("DEBUG LOADAOF", "OK"), ("DBSIZE", "(integer) 0")]);
+    node.connect_loaded().expect(&[("DEBUG LOADAOF", "OK"), ("DBSIZE", "(integer) 0")]);
 }
 
 #[test]
@@ -567,7 +567,7 @@ fn damage_to_synced_commands_stops_the_start() {
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let file = part(dir.path(), "1.incr.aof");
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("SET a 1", "OK"); 100]);
+    node.connect_loaded().expect(&[("SET a 1", "OK"); 100]);
     node.stop();
     let whole = fs::read(&file).expect("a file");
     let with = |at: usize, wrong: &[u8]| [&whole[..at], wrong, &whole[at + wrong.len()..]].concat();
@@ -584,8 +584,7 @@ fn damage_to_synced_commands_stops_the_start() {
     for bytes in [&damaged[..512], &damaged] {
         fs::write(&file, bytes).expect("a file");
         let node = Node::with(config(dir.path(), &[]));
-        let mut client = node.connect();
-        wait_until("the load ends", || field(&mut client, "loading") == "0");
+        let mut client = node.connect_loaded();
         client.expect(&[("GET a", "\"1\"")]);
         node.stop();
     }
@@ -595,10 +594,10 @@ fn damage_to_synced_commands_stops_the_start() {
 fn loaded_commands_count_toward_the_next_snapshot() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("SET a 1", "OK"), ("SET b 1", "OK")]);
+    node.connect_loaded().expect(&[("SET a 1", "OK"), ("SET b 1", "OK")]);
     node.stop();
     let node = Node::with(config(dir.path(), &[]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     assert_eq!(field(&mut client, "rdb_changes_since_last_save"), "2");
     client.expect(&[("DEBUG LOADAOF", "OK")]);
     assert_eq!(field(&mut client, "rdb_changes_since_last_save"), "0");
@@ -613,7 +612,7 @@ fn loaded_commands_count_toward_the_next_snapshot() {
 fn a_new_increment_does_not_take_the_name_of_a_history_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[("aof-disable-auto-gc", "yes")]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     for request in
         ["SET a 1", "CONFIG SET appendonly no", "BGREWRITEAOF", "CONFIG SET appendonly yes"]
     {
@@ -634,7 +633,7 @@ fn a_torn_value_may_contain_commands() {
     let torn = &outer[..outer.len() - 9];
     append(&part(dir.path(), "1.incr.aof"), &[&set, torn].concat());
     let node = Node::with(config(dir.path(), &[]));
-    node.connect().expect(&[("DBSIZE", "(integer) 1")]);
+    node.connect_loaded().expect(&[("DBSIZE", "(integer) 1")]);
     assert_eq!(fs::read(part(dir.path(), "1.incr.aof.lost")).expect("a copy"), torn);
 }
 
@@ -651,11 +650,11 @@ fn the_advice_for_a_missing_or_short_base_works() {
     for damage in damages {
         let dir = tempfile::tempdir().expect("a directory");
         let node = Node::with(config(dir.path(), &[("save", "")]));
-        node.connect().expect(&[("SET a 1", "OK")]);
+        node.connect_loaded().expect(&[("SET a 1", "OK")]);
         node.stop();
         damage(part(dir.path(), "1.base.rdb")).expect("a file");
         follow_advice(&refusal(dir.path(), &[]));
-        Node::with(config(dir.path(), &[])).connect().expect(&[("DBSIZE", "(integer) 0")]);
+        Node::with(config(dir.path(), &[])).connect_loaded().expect(&[("DBSIZE", "(integer) 0")]);
     }
 }
 
@@ -674,14 +673,14 @@ fn the_advice_for_a_damaged_end_on_a_full_disk_works() {
     let error = log.lines().find(|line| line.contains("to a .lost file: File too large"));
     follow_advice(error.unwrap_or_else(|| panic!("another error: {log}")));
     assert!(!part(dir.path(), "1.incr.aof.lost").exists());
-    Node::with(config(dir.path(), &[])).connect().expect(&[("GET a", "\"1\"")]);
+    Node::with(config(dir.path(), &[])).connect_loaded().expect(&[("GET a", "\"1\"")]);
 }
 
 #[test]
 fn the_file_repeats_ties_of_sort_and_refused_writes_of_bitfield() {
     let dir = tempfile::tempdir().expect("a directory");
     let node = Node::with(config(dir.path(), &[]));
-    let mut client = node.connect();
+    let mut client = node.connect_loaded();
     client.call(&["EVAL", "for n = 1, 300 do redis.call('SADD', 'set', 'm' .. n) end", "0"]);
     client.expect(&[
         ("SORT set BY weight:* ALPHA LIMIT 0 3 STORE list", "(integer) 3"),

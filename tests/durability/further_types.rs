@@ -17,8 +17,7 @@ fn values_survive_restarts_and_reach_replicas() {
         ];
         let start = || Node::with(config_in(dir.path(), &directives));
         let (primary, replica) = (start(), Node::configured(&directives[..3]));
-        let mut client = primary.connect();
-        wait_until("the node serves", || field(&mut client, "loading") == "0");
+        let mut client = primary.connect_loaded();
         fill_further_types(&mut client);
         // The edits meet running snapshots. An edit that got into one would be repeated.
         assert!(!client.run("BGREWRITEAOF").is_error());

@@ -43,8 +43,7 @@ fn config(dir: &TempDir, directives: &[(&str, &str)]) -> Config {
 
 fn start(dir: &TempDir, directives: &[(&str, &str)]) -> (Node, Client) {
     let node = Node::with(config(dir, directives));
-    let mut client = node.connect();
-    wait_until("the load ends", || field(&mut client, "loading") == "0");
+    let client = node.connect_loaded();
     (node, client)
 }
 

@@ -23,8 +23,7 @@ fn digest_of(snapshot: &[u8]) -> String {
     fs::write(dir.path().join("dump.rdb"), snapshot).unwrap();
     let config = Config::default().dir(dir.path()).expect("a directory");
     let loaded = Node::with(config.set(DEBUG.0, DEBUG.1).expect("a directive"));
-    let mut client = loaded.connect();
-    wait_until("the file is loaded", || field(&mut client, "loading") == "0");
+    let mut client = loaded.connect_loaded();
     client.ask("DEBUG DIGEST")
 }
 

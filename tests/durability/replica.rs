@@ -562,7 +562,7 @@ fn diverged_data_has_no_history_after_a_restart_or_a_promotion() {
                 fields.iter().all(|name| field(&mut client, name) == "0")
             });
             node.stop();
-            Node::with(config()).connect().expect(&[("GET half", "\"1\"")]);
+            Node::with(config()).connect_loaded().expect(&[("GET half", "\"1\"")]);
             continue;
         }
         node.stop();
@@ -632,7 +632,7 @@ fn a_snapshot_that_is_not_accepted_replaces_no_file() {
         node.stop();
         for appendonly in ["yes", "no"] {
             let config = config_in(dir.path(), &[("appendonly", appendonly), ("save", "")]);
-            Node::with(config).connect().expect(&[("DBSIZE", "(integer) 12")]);
+            Node::with(config).connect_loaded().expect(&[("DBSIZE", "(integer) 12")]);
         }
     }
 }
