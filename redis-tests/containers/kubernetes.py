@@ -165,7 +165,9 @@ class Kubernetes:
         for pod in self.pods("status.phase=Pending"):
             if re.search("(?i)volume('s)? node affinity", json.dumps(pod["status"])):
                 name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
-                run("kubectl", "delete", f"-n={namespace}", f"pvc/data-{name}", f"pod/{name}")
+                # kubectl can mistake the new objects for the old ones, and then waits for ever.
+                run("kubectl", "delete", "--wait=false", f"-n={namespace}",
+                    f"pvc/data-{name}", f"pod/{name}")
 
     def own_steps(self, deployments):
         return [Step("back up", StatefulSet.back_up, deployments)]
