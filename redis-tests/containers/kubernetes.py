@@ -116,10 +116,15 @@ class StatefulSet(Deployment):
         self.scale(0)
 
     def destroy(self, node):
+        def uid():
+            return self.kubectl("get", "pod", node, "--output=jsonpath={.metadata.uid}")
+
+        old = uid()
         self.kubectl("delete", "pvc", f"data-{node}", "--wait=false")
         # Kubernetes always sends SIGTERM first, after which the node would hand over.
         self.cli(node, "SHUTDOWN", "NOSAVE", "NOW", check=False)
-        self.kubectl("delete", "pod", node)
+        self.kubectl("delete", "pod", node, "--wait=false")
+        retry(lambda: require(uid() != old, f"{node} is still the old pod"))
         self.wait_for_pods()
 
     def back_up(self):
