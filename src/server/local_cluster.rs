@@ -212,8 +212,10 @@ pub fn run(config: &Config) -> io::Result<()> {
     crate::process::Signals::unblock()?;
     let start = |[first_port, first_bus_port, http_port, standalone_port]: [u16; 4]| {
         Cluster::of(PRIMARIES, 1, |index| {
-            let nth =
-                |first: u16| first.checked_add(index as u16).filter(|_| first > 0).unwrap_or(0);
+            let nth = |first: u16| match first {
+                0 => 0,
+                _ => first.checked_add(index as u16).unwrap_or(0),
+            };
             let mut config = config.clone().port(nth(first_port)).http_port(http_port);
             config = config.standalone_port(standalone_port);
             config.cluster_port = nth(first_bus_port);
