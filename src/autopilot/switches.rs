@@ -47,8 +47,8 @@ impl Switch {
     }
 }
 
-/// The two items as a build without shared items writes them into nodes.conf, and demands them in
-/// messages: the number of each version, which is odd if the switch is on.
+/// Both switches in the format of builds without shared items. Those builds write this format into
+/// nodes.conf, and demand it in messages. Each field is a version. An odd version means "on".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Switches {
     #[serde(deserialize_with = "bounds::counter")]

@@ -28,7 +28,7 @@ const WAIT_MS: u64 = 1000;
 const RELAY_MS: u64 = 200;
 /// A handshake usually ends within this time.
 const HANDSHAKE_MS: u64 = 1000;
-/// About one second, which is enough for the next commands of redis-cli.
+/// In a mixed cluster, a node announces nothing for this many cron runs after ADDSLOTS.
 const QUIET_TICKS: u8 = 10;
 
 /// The state of this file. Only `former_shards` survives a restart.

@@ -21,8 +21,8 @@ fn blob(id: DocId) -> Vec<u8> {
     [id % 5 + 1, id / 5].map(|number| (number as f32).to_le_bytes()).concat()
 }
 
-/// The input is a chunk without its checksum. With any links, the index must end its searches,
-/// take changes, and save a graph that loads.
+/// The input is a chunk of a saved graph, without its checksum. No damage to the links may keep the
+/// index from searching, changing vectors or saving a valid graph.
 pub fn graphs(input: &[u8]) -> bool {
     let words = "HNSW 10 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 M 2 EF_CONSTRUCTION 4".split(' ');
     let args = OwnedArgs::from_parts(words.map(str::as_bytes));
@@ -54,7 +54,7 @@ fn search(index: &VectorIndex) {
     }
 }
 
-/// A ring of all vectors. Each fourth one is also in a ring of the second layer.
+/// A graph with two layers. Layer 0 links all vectors in a ring, and layer 1 every fourth vector.
 pub fn seeds() -> Seeds {
     let mut chunk = [DOCS, 0].map(u32::to_le_bytes).concat();
     for id in 0..DOCS {
