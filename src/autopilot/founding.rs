@@ -108,8 +108,9 @@ impl<'a> Quorum<'a> {
         );
         let with_data = nodes.iter().position(|(_, candidate)| candidate.has_data);
         let founder = |Seat { founder, replica_of, slots }: Seat| {
-            let (id, address) = (nodes[founder].0.node, nodes[founder].0.address.clone());
-            Founder { id, shard: ShardId::random(rng), address, slots, replica_of }
+            let (answer, candidate) = nodes[founder];
+            let shard = candidate.shard.unwrap_or_else(|| ShardId::random(rng));
+            Founder { id: answer.node, shard, address: answer.address.clone(), slots, replica_of }
         };
         let founders =
             planner::arrange(&domains, shape, with_data).into_iter().map(founder).collect();

@@ -21,7 +21,7 @@ use super::status::{Status, Timeline};
 use super::{Settings, checks, view};
 use crate::base::format;
 use crate::base::rng::Rng;
-use crate::cluster::{Cluster, ClusterId, Env, Greeter, LinkId, SlotSet};
+use crate::cluster::{Cluster, ClusterId, Env, Greeter, LinkId, ShardId, SlotSet};
 
 /// A new node waits this long for a caller, and half a node timeout more. Within that time, a node
 /// of an existing cluster looks up its seeds, and notices that a link is dead.
@@ -57,6 +57,9 @@ pub(super) enum Stage {
 /// A node that may become a founder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Candidate {
+    /// A founder that becomes a primary stays in this shard. Builds before 0.1.0 do not send it.
+    #[serde(default)]
+    pub(super) shard: Option<ShardId>,
     #[serde(deserialize_with = "format::line")]
     pub(super) zone: String,
     pub(super) has_data: bool,
@@ -246,6 +249,7 @@ impl Joining {
             Stage::Loading {}
         } else {
             let candidate = Candidate {
+                shard: Some(cluster.me().shard),
                 zone: cluster.me().for_clients.zone.to_string(),
                 has_data: self.has_data(env),
                 named: self.seeds.all_answers(cluster).ok().map(|all| founding::hash(&all)),

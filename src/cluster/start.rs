@@ -25,6 +25,8 @@ use crate::slot_map::Command;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Founder {
     pub id: NodeId,
+    /// The shard that the node is in before the founding. With any other ID, the founders begin
+    /// with different slot maps, and the cluster is down until heartbeats have corrected them.
     pub shard: ShardId,
     /// The address at which other nodes reach the node.
     pub address: Address,

@@ -31,7 +31,7 @@ pub const AUTOPILOT: &[&str] = &[
 /// The greetings on probes.
 pub const GREETINGS: &[&str] = &[
     r#"{"group":"","stage":{"new":{"candidate":{"zone":"text","has_data":false,"acceptor":{}}}}}"#,
-    r#"{"group":"","stage":{"new":{"candidate":{"zone":"","has_data":false,"named":#,
+    r#"{"group":"","stage":{"new":{"candidate":{"zone":"","has_data":false,"named":#,"shard":"%",
         "acceptor":{"promised":TERM,"accepted":[TERM,{"id":7,"founders":[
         {"id":"@","shard":"%","address":{"ip":"::1","port":1,"tls_port":0,"bus_port":2},
         "slots":{"start":0,"end":16384}},{"id":"@","shard":"%","replica_of":0,

@@ -143,6 +143,8 @@ impl Routing {
     /// Lets a founder serve at once, because no other node can have a newer state.
     pub(super) fn skip_start_delay(&mut self) {
         self.first_look_ms = Some(0);
+        // The wait for the other founders has counted as time in a minority.
+        self.minority_ms = None;
     }
 
     /// Call this after the founding if the other founders may have begun long ago. A replica

@@ -2,9 +2,10 @@
 //! environment chooses how many. `simulator::random` adds and removes nodes under faults.
 
 use super::directives;
+use crate::cluster::State;
 use crate::io::simulated;
 use crate::keyspace::Slot;
-use crate::simulator::scenarios::{Scenario, TIMEOUT};
+use crate::simulator::scenarios::{PATIENCE, Scenario, TIMEOUT};
 use crate::simulator::{for_each_seed, ms};
 
 const KEYS: usize = 3000;
@@ -29,6 +30,15 @@ impl Scenario {
             }
             self.launch(&lines);
             self.run_up_to(ms(100));
+        }
+    }
+
+    /// No node has gone back from the state ok, not even for one turn.
+    #[track_caller]
+    fn assert_no_outage(&self) {
+        for node in 0..self.count() {
+            let log = self.server_log(node).join("\n");
+            assert!(!log.contains("Cluster state changed: fail"), "node {node}:\n{log}");
         }
     }
 
@@ -79,5 +89,31 @@ fn three_nodes_become_many_and_then_six() {
         );
         assert!(moved * 5 <= least * 6, "{moved} keys have moved, and {least} had to");
         assert_eq!(scenario.count_keys("key"), KEYS);
+        scenario.assert_no_outage();
+    });
+}
+
+#[test]
+fn a_new_cluster_stays_up() {
+    for_each_seed(0..4, |seed| {
+        let acks = format!("min-replicas-to-ack {}\n", seed % 2);
+        Scenario::founded(seed, 3, 1, &acks).assert_no_outage();
+    });
+}
+
+#[test]
+fn founders_serve_at_once_however_long_they_have_waited() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::new(seed, 0, "");
+        for _ in 0..3 {
+            scenario.run_for(ms(3000));
+            scenario.launch(&directives(3, 0, 0));
+        }
+        let has_founded = |node| !scenario.cluster(node, |it| it.is_new());
+        scenario.run_until("the founding", PATIENCE, || (0..3).all(has_founded));
+        scenario.run_for(ms(200));
+        for node in 0..3 {
+            assert_eq!(scenario.cluster(node, |it| it.routing.state()), State::Ok, "node {node}");
+        }
     });
 }
