@@ -188,8 +188,10 @@ with_nodes 2 {cluster-node-timeout 1500} {
             foreach node $::nodes {
                 wait_for "the cluster to be down" {[cluster_field $node cluster_state] eq "fail"}
                 assert_error "CLUSTERDOWN*" {$node GET key}
-                set member [member $node [dict get $::ids $dead]]
-                assert_equal disconnected [dict get $member link]
+                # Both kinds show "connected" during each try to connect.
+                wait_for "the end of the link" {
+                    [dict get [member $node [dict get $::ids $dead]] link] eq "disconnected"
+                }
             }
             $dead start
             set ::nodes [list $ours $second $theirs]
