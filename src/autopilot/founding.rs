@@ -68,7 +68,7 @@ impl<'a> Quorum<'a> {
         for &(address, answer) in answers.values() {
             let trouble = match &answer.greeting.stage {
                 Stage::New { candidate } if candidate.named == named => {
-                    nodes.push((answer, candidate));
+                    nodes.push((answer, &**candidate));
                     continue;
                 }
                 Stage::New { candidate } if candidate.named.is_none() => "does not reach all seeds",

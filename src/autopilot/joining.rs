@@ -40,7 +40,7 @@ pub(super) struct Greeting {
 #[serde(rename_all = "snake_case")]
 pub(super) enum Stage {
     /// The sender has seeds, and has never been in a cluster.
-    New { candidate: Candidate },
+    New { candidate: Box<Candidate> },
     /// The sender is new, but cannot tell yet whether it has data.
     Loading {},
     /// The sender has no seeds, and is in no cluster.
@@ -255,7 +255,7 @@ impl Joining {
                 named: self.seeds.all_answers(cluster).ok().map(|all| founding::hash(&all)),
                 acceptor: self.acceptor().clone(),
             };
-            Stage::New { candidate }
+            Stage::New { candidate: Box::new(candidate) }
         };
         Greeting { group: group(cluster).into(), stage }
     }
