@@ -10,7 +10,9 @@ const DEBUG: (&str, &str) = ("enable-debug-command", "yes");
 
 /// The target and the source of [`SLOT`].
 fn pair(settings: &[(&str, &str)]) -> [Member; 2] {
-    let members = start_cluster(2, &[settings, &[DEBUG]].concat());
+    // On a busy machine, `fill` and DEBUG DIGEST stop a node for seconds.
+    let timeout = ("cluster-node-timeout", "15000");
+    let members = start_cluster(2, &[settings, &[DEBUG, timeout]].concat());
     members.try_into().ok().expect("two members")
 }
 
@@ -85,10 +87,7 @@ fn fill(client: &mut Client) {
 
 #[test]
 fn all_types_of_all_databases_move_with_their_changes_and_survive_a_restart() {
-    // On a busy machine, DEBUG DIGEST stops a node for seconds.
-    let timeout = ("cluster-node-timeout", "15000");
-    let [mut target, mut source] =
-        pair(&[("cluster-databases", "2"), ("appendonly", "yes"), timeout]);
+    let [mut target, mut source] = pair(&[("cluster-databases", "2"), ("appendonly", "yes")]);
     let (empty, mut client) = (digest(&source), source.connect());
     fill(&mut client);
     begin_and_hold(&source, &target);
