@@ -206,6 +206,31 @@ with_nodes 2 {cluster-node-timeout 1500} {
     }
 }
 
+# Redis 7.0.15 gives a slot back to a late heartbeat, if an earlier one has lacked that slot.
+test "keys stay in Redis after they have moved from a node with a new epoch" {
+    with_nodes 1 {cluster-node-timeout 3000} {
+        set ours [node 0]
+        set theirs [add_node {} [other_program]]
+        form_cluster
+        $ours CLUSTER SETSLOT 16000 IMPORTING [$theirs id]
+        foreach node $::nodes { $node CLUSTER SETSLOT 16000 NODE [$ours id] }
+        wait_for_cluster
+        lassign [list [key_slot b] [$theirs id]] slot id
+        $ours SET b 1
+        $theirs CLUSTER SETSLOT $slot IMPORTING [$ours id]
+        $ours CLUSTER SETSLOT $slot MIGRATING $id
+        $ours MIGRATE 127.0.0.1 [$theirs port] b 0 5000
+        # A ping arrives during the sleep, and Redis reads it after SETSLOT.
+        $theirs MULTI
+        $theirs DEBUG SLEEP 1.8
+        $theirs CLUSTER SETSLOT $slot NODE $id
+        $theirs EXEC
+        $ours CLUSTER SETSLOT $slot NODE $id
+        wait_for_cluster
+        assert_keys {b 1}
+    }
+}
+
 # A node of Redis deletes its keys if it hears of the new owner before the next command of redis-cli.
 test "our node does not announce the slot that redis-cli gives it in a repair" {
     with_nodes 1 {} {

@@ -139,8 +139,10 @@ impl Cluster {
     pub fn take_actions(&mut self) -> Vec<Action> {
         let mut actions = std::mem::take(&mut self.out.actions);
         if self.peers.has_actions() {
+            let header = self.header();
             let outline = Outline {
-                header: self.header(),
+                hold_after_ms: self.hold_after_ms(&header),
+                header,
                 map_digest: self.slot_states.map_digest(),
                 shared_digest: self.shared.digest(),
                 slots: self.routing.slots(),
@@ -149,6 +151,14 @@ impl Cluster {
             self.peers.take_actions(&outline, &mut actions);
         }
         actions
+    }
+
+    /// A heartbeat for a foreign node waits for a whole claim, but not so long that this node would
+    /// count as failed. Nothing is committed during a busy script, so then no heartbeat waits.
+    fn hold_after_ms(&self, header: &Header) -> Option<u64> {
+        let is_busy = self.out.todo.contains(Todo::POSTPONED);
+        (!is_busy && self.redis_rules().is_partial_claim(&header.slots))
+            .then(|| self.routing.awake_ms().saturating_sub(self.settings.node_timeout_ms / 4))
     }
 
     /// The header of every packet from this node (Redis: clusterBuildMessageHdr).

@@ -281,6 +281,20 @@ impl<Id: Copy + Ord> SlotMap<Id> {
             .select(|take| !cx.knows_foreign_node || take.forces == cx.config_epoch)
     }
 
+    /// Like [`SlotMap::claimed`], for a primary that does not lead yet, and may not have read its
+    /// log. It repeats the claim that it has made under `config_epoch` before its restart.
+    pub fn claimed_before(&self, config_epoch: u64) -> Slots {
+        let is_claim = |it: Version<Id>| {
+            it.owner == self.me
+                && it.forces == config_epoch
+                && !matches!(it.kind, Kind::Give { .. })
+        };
+        self.slots.select(|slot| {
+            let versions = [slot.known, slot.newest()];
+            slot.view.is_none() && versions.iter().all(|it| it.is_some_and(is_claim))
+        })
+    }
+
     /// Whether this primary needs a new config epoch for its claims. The new one must be greater
     /// than the [`Version::forces`] in the map.
     pub fn lacks_config_epoch(&self, cx: &Context<'_, Id>) -> bool {

@@ -2,6 +2,8 @@
 //! It gets the header when the event loop takes the actions. So the header shows the node between
 //! two events, and never in the middle of a change.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use crate::base::format;
@@ -50,6 +52,8 @@ pub(super) enum Queued {
 /// What [`Peers`] needs from the other parts to complete the queued packets.
 pub(crate) struct Outline<'a> {
     pub header: Header,
+    /// Heartbeats for foreign nodes stay in the queue if they were queued after this time.
+    pub hold_after_ms: Option<u64>,
     /// The hash of the slot map.
     pub map_digest: u64,
     /// The hash of the shared items.
@@ -131,7 +135,13 @@ impl Peers {
 
     /// Encodes the queued packets, and appends them and the other actions for links to `actions`.
     pub(crate) fn take_actions(&mut self, outline: &Outline<'_>, actions: &mut Vec<Action>) {
+        let mut held = BTreeSet::new();
         for queued in std::mem::take(&mut self.queue) {
+            if let Some(heartbeat) = self.as_held(&queued, outline) {
+                // One pong answers any number of pings, so a peer cannot fill the queue.
+                self.queue.extend(held.insert(heartbeat).then_some(queued));
+                continue;
+            }
             match queued {
                 Queued::Action(action) => actions.push(action),
                 Queued::Packet(links, outgoing) => {
@@ -142,6 +152,20 @@ impl Peers {
                 }
             }
         }
+    }
+
+    /// The link and the kind of a heartbeat that must wait. `None` for all that leaves now.
+    fn as_held(&self, queued: &Queued, outline: &Outline<'_>) -> Option<(LinkId, Heartbeat)> {
+        let after_ms = outline.hold_after_ms?;
+        let Queued::Packet(links, outgoing) = queued else { return None };
+        let Content::Heartbeat { kind, now_ms, .. } = outgoing.content else { return None };
+        let link = self.links.get(links[0])?;
+        // The other end of a link that this node has opened may not have sent anything on it yet.
+        let is_foreign = match link.inbound {
+            true => !link.takes_messages,
+            false => self.nodes[link.node?].ignores_messages(),
+        };
+        (is_foreign && now_ms > after_ms).then_some((links[0], kind))
     }
 
     fn encode(&mut self, outgoing: Outgoing, outline: &Outline<'_>) -> (MessageKind, Bytes) {

@@ -37,9 +37,23 @@ impl RedisRules<'_> {
             self.routing.slots().owned_by(primary).cloned().unwrap_or_default()
         } else if map.is_primary() {
             to_set(&self.with_epochs(|cx| map.claimed(cx)))
+        } else if self.nodes.me().is_primary() {
+            to_set(&map.claimed_before(self.nodes.me().config_epoch.0))
         } else {
             self.slot_states.select(|state| state.service == Service::Served)
         }
+    }
+
+    /// Whether `claimed` lacks a slot that this primary owns. That is so until the takes for a new
+    /// config epoch are committed. A foreign node should get no such heartbeat:
+    ///
+    /// 1. It marks the missing slots as unclaimed, so that a claim with any epoch wins them.
+    /// 2. It skips the later heartbeats, because they agree with its table. So the marks stay.
+    /// 3. Redis before 7.2.4 keeps a mark even when it imports the slot. A late heartbeat of the
+    ///    source then takes the slot back, and Redis deletes the keys.
+    pub(crate) fn is_partial_claim(&self, claimed: &SlotSet) -> bool {
+        let owned = || self.routing.slots().owned_by(self.nodes.myself());
+        self.leaders.is_mixed() && owned().is_some_and(|owned| !owned.is_subset(claimed))
     }
 
     /// Whether a take of this primary has a greater number than its config epoch.

@@ -1,6 +1,7 @@
 //! Tests of rules that need only one node: they call the state machine and look at its actions.
 //! The tests with several nodes are in `simulator/bus`.
 
+mod claims;
 mod entries;
 mod heartbeats;
 mod hostile;

@@ -307,7 +307,7 @@ pub enum Extension {
     SharedDigest(u64),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Heartbeat {
     Ping,
     Pong,
