@@ -57,7 +57,7 @@ pub(super) enum Stage {
 /// A node that may become a founder.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Candidate {
-    /// A founder that becomes a primary stays in this shard. Builds before 0.1.0 do not send it.
+    /// The sender's shard ID, which a founding primary keeps. `None` from an older program.
     #[serde(default)]
     pub(super) shard: Option<ShardId>,
     #[serde(deserialize_with = "format::line")]

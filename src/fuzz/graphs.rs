@@ -21,8 +21,8 @@ fn blob(id: DocId) -> Vec<u8> {
     [id % 5 + 1, id / 5].map(|number| (number as f32).to_le_bytes()).concat()
 }
 
-/// The input is a chunk of a saved graph, without its checksum. No damage to the links may keep the
-/// index from searching, changing vectors or saving a valid graph.
+/// The input is a chunk of a saved graph, without its checksum. Even with damaged links, the index
+/// must search, change vectors and save a valid graph.
 pub fn graphs(input: &[u8]) -> bool {
     let words = "HNSW 10 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2 M 2 EF_CONSTRUCTION 4".split(' ');
     let args = OwnedArgs::from_parts(words.map(str::as_bytes));

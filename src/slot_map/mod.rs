@@ -281,8 +281,8 @@ impl<Id: Copy + Ord> SlotMap<Id> {
             .select(|take| !cx.knows_foreign_node || take.forces == cx.config_epoch)
     }
 
-    /// Like [`SlotMap::claimed`], for a primary that does not lead yet, and may not have read its
-    /// log. It repeats the claim that it has made under `config_epoch` before its restart.
+    /// The slots that this shard has already claimed with `config_epoch`. A restarted primary puts
+    /// them into its heartbeats until it leads, because [`SlotMap::claimed`] needs the loaded log.
     pub fn claimed_before(&self, config_epoch: u64) -> Slots {
         let is_claim = |it: Version<Id>| {
             it.owner == self.me

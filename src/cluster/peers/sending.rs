@@ -154,13 +154,13 @@ impl Peers {
         }
     }
 
-    /// The link and the kind of a heartbeat that must wait. `None` for all that leaves now.
+    /// If `queued` is a heartbeat that must stay in the queue, returns its link and its kind.
     fn as_held(&self, queued: &Queued, outline: &Outline<'_>) -> Option<(LinkId, Heartbeat)> {
         let after_ms = outline.hold_after_ms?;
         let Queued::Packet(links, outgoing) = queued else { return None };
         let Content::Heartbeat { kind, now_ms, .. } = outgoing.content else { return None };
         let link = self.links.get(links[0])?;
-        // The other end of a link that this node has opened may not have sent anything on it yet.
+        // An outbound link may have received no packet yet, so the node's earlier packets decide.
         let is_foreign = match link.inbound {
             true => !link.takes_messages,
             false => self.nodes[link.node?].ignores_messages(),

@@ -44,11 +44,13 @@ impl RedisRules<'_> {
         }
     }
 
-    /// Whether `claimed` lacks a slot that this primary owns. That is so until the takes for a new
-    /// config epoch are committed. A foreign node should get no such heartbeat:
+    /// Whether `claimed` lacks a slot that this primary owns. With a new config epoch, a primary
+    /// claims a slot only after it has committed a new version of the slot.
     ///
-    /// 1. It marks the missing slots as unclaimed, so that a claim with any epoch wins them.
-    /// 2. It skips the later heartbeats, because they agree with its table. So the marks stay.
+    /// A heartbeat with a partial claim can lose keys in Redis:
+    ///
+    /// 1. Redis marks the missing slots as unclaimed. Any node can win a marked slot.
+    /// 2. Redis skips later claims that agree with its slot table. So the marks stay.
     /// 3. Redis before 7.2.4 keeps a mark even when it imports the slot. A late heartbeat of the
     ///    source then takes the slot back, and Redis deletes the keys.
     pub(crate) fn is_partial_claim(&self, claimed: &SlotSet) -> bool {

@@ -6,7 +6,7 @@ use crate::cluster::samples::restart;
 use crate::cluster::wire::{Body, Header, Heartbeat, MessageFlags, decode, encode};
 use crate::cluster::{Action, Cluster, LinkId, Todo};
 
-/// A primary with half of the slots, and the ping of the foreign owner of the others.
+/// `node` owns half of the slots. A node of Redis owns the rest, and sends `ping` on `link`.
 struct Pair {
     node: Cluster,
     link: LinkId,
@@ -33,7 +33,7 @@ impl Pair {
         pair
     }
 
-    /// The config epoch and the number of slots in each heartbeat that leaves now.
+    /// Takes the sent packets. Returns the config epoch and the number of slots of each packet.
     fn claims(&mut self) -> Vec<(u64, usize)> {
         let claim = |action| {
             let Action::Send { packet, .. } = action else { return None };
