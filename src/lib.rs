@@ -31,64 +31,22 @@
 //! The [`guide`] is the manual. [`architecture`] describes how the crate is built.
 #![deny(unsafe_code)]
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
-#![cfg_attr(not(feature = "internals"), warn(missing_docs))]
+#![warn(missing_docs)]
 
 #[doc = include_str!("architecture.md")]
 pub mod architecture {}
-#[cfg(any(test, fuzzing))]
-pub mod fuzz;
 pub mod guide;
 
-mod acl;
-mod aof;
-mod autopilot;
-mod base;
-mod bus;
-mod cli;
-mod clients;
-mod cluster;
-mod commands;
-mod config;
-mod core;
-mod data;
-mod dispatch;
-mod durability;
-mod forward;
-mod http;
-#[cfg(feature = "internals")]
-#[doc(hidden)]
-pub mod internals;
-mod io;
-mod json;
-mod keyspace;
-mod log;
-mod memory;
-mod migration;
-mod observe;
-mod planner;
-mod process;
+mod api;
+mod modules;
 mod program;
-mod rdb;
-mod replication;
-mod resp;
-mod scripting;
-mod search;
-mod sentinel;
-mod server;
-mod shard;
-#[cfg(test)]
-mod simulator;
-mod slot_map;
-mod snapshot;
 #[doc(hidden)]
 pub mod testing;
-mod types;
-mod value;
 
-pub use config::{Config, SetError};
+pub use api::{Cluster, Config, Handle, Server};
+pub use node::config::SetError;
 #[doc(hidden)]
 pub use program::main;
-pub use server::{Cluster, Handle, Server};
 
 /// Compiles and runs the examples of README.md as tests.
 #[cfg(doctest)]

@@ -9,13 +9,14 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::aof::check::{self, Console};
-use crate::cli;
-use crate::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
-use crate::config::{Config, Directory, LoadError, Note, Sources, absolute_path};
-use crate::io::clock;
-use crate::process::{Signals, checks, daemon, entrypoint, logging, title};
-use crate::server::{Server, local_cluster};
+use base::io::clock;
+use node::aof::check::{self, Console};
+use node::config::version::{self, ARCH_BITS, GIT_DIRTY, GIT_SHA1, REDIS_VERSION};
+use node::config::{Config, Directory, LoadError, Note, Sources, absolute_path};
+use server::cli;
+use server::process::{Signals, checks, daemon, entrypoint, logging, title};
+
+use crate::api::{Server, cluster as local_cluster};
 
 const USAGE: &str = "\
 Usage: redis-rust [FILE] [--directive value ...]... [-]
@@ -53,6 +54,7 @@ const SENTINEL: &str = "Sentinel mode is not supported";
 /// Runs the program with the arguments of the process.
 pub fn main() -> ExitCode {
     title::make_room();
+    crate::modules::register();
     let argv: Vec<Vec<u8>> = env::args_os().map(OsStringExt::into_vec).collect();
     match run(&argv) {
         Ok(code) | Err(code) => code,
@@ -157,7 +159,7 @@ fn check_rdb(argv: &[Vec<u8>]) -> ExitCode {
     let opened = File::open(OsStr::from_bytes(file));
     let now_ms = clock::unix_us() / 1000;
     let out = io::BufWriter::new(io::stdout().lock());
-    match crate::rdb::check::check(&name, opened, now_ms as i64, out) {
+    match storage::rdb::check::check(&name, opened, now_ms as i64, out) {
         Ok(true) => ExitCode::SUCCESS,
         // The result is also a failure if the report cannot be printed.
         Ok(false) | Err(_) => ExitCode::FAILURE,
@@ -227,7 +229,7 @@ fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
     daemon::show_title(&config);
     let files = config.clone();
     let server =
-        Server::bind(config).and_then(Server::handle_signals).map_err(|error| {
+        Server::bind(crate::Config(config)).and_then(Server::handle_signals).map_err(|error| {
             match error.get_ref().and_then(|inner| inner.downcast_ref::<LoadError>()) {
                 Some(error) => refuse(error),
                 None => {

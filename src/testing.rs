@@ -3,22 +3,22 @@
 //! The compiler reports no dead code in a type that this module names, nor in the types of its
 //! public fields and methods. So a test of an internal type belongs beside that type.
 
-pub use crate::base::crc64::checksum;
-pub use crate::base::rng::Rng;
-pub use crate::base::text::repr;
-pub use crate::commands::FAMILIES;
-pub use crate::dispatch::command::{Command, Flags, Group};
-pub use crate::dispatch::syntax::{Argument, ArgumentType, arguments_of};
+pub use base::crc64::checksum;
+use base::hash;
+use base::io::clock;
+use base::resp::OwnedArgs;
+pub use base::rng::Rng;
+pub use base::text::repr;
+pub use commands::FAMILIES;
+use node::clients::client::ClientFlags;
+use node::clients::{Client, ClientId};
+use node::config::Config;
+use node::core::{Core, Now};
+pub use node::dispatch::command::{Command, Flags, Group};
+pub use node::dispatch::syntax::{Argument, ArgumentType, arguments_of};
+use node::dispatch::{Table, execute};
 
-use crate::base::hash;
-use crate::clients::client::ClientFlags;
-use crate::clients::{Client, ClientId};
-use crate::commands;
-use crate::config::Config;
-use crate::core::{Core, Now};
-use crate::dispatch::{Table, execute};
-use crate::io::clock;
-use crate::resp::OwnedArgs;
+pub use crate::modules::register as register_modules;
 
 /// A node without an event loop. It runs handlers, but performs none of their tasks.
 pub struct DetachedNode {
@@ -31,7 +31,7 @@ impl DetachedNode {
     /// # Panics
     ///
     /// If the configuration renames an unknown command.
-    pub fn new(config: Config) -> Self {
+    pub fn new(crate::Config(config): crate::Config) -> Self {
         let table = commands::table(&config).expect("a valid command table");
         Self::with_table(config, table)
     }
@@ -58,11 +58,12 @@ impl DetachedNode {
 mod tests {
     use std::panic::{AssertUnwindSafe, catch_unwind};
 
+    use base::resp::Error;
+    use node::dispatch::Context;
+    use node::dispatch::declare::*;
+    use storage::keyspace::Free;
+
     use super::{Config, DetachedNode, Table};
-    use crate::dispatch::Context;
-    use crate::dispatch::declare::*;
-    use crate::keyspace::Free;
-    use crate::resp::Error;
 
     #[test]
     fn a_handler_that_uses_another_key_is_noticed() {

@@ -1,10 +1,9 @@
 //! Checks the rules of the source code that clippy cannot check: the sizes of files, lines and
-//! types, the order of the folders of `src`, which folders may use the system, and calls that hide
-//! a condition. The tests read the source as text.
+//! types, which modules may use the system, and calls that hide a condition. The tests read the
+//! source as text. The compiler checks the layers, because each is a crate.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 const FILE_LINES_MAX: usize = 1000;
@@ -13,75 +12,24 @@ const COLUMNS_MAX: usize = 100;
 const IMPL_FILES_MAX: usize = 9;
 /// The types that have had more files since before that limit. Their numbers may only fall.
 const IMPL_FILES_OF_OLD_TYPES: &[(&str, usize)] = &[
-    ("core Core", 16),
-    ("server EventLoop", 19),
-    ("keyspace Keyspace", 13),
-    ("replication Replication", 13),
+    ("node/core Core", 16),
+    ("server/event_loop EventLoop", 19),
+    ("storage/keyspace Keyspace", 13),
+    ("node/replication Replication", 13),
 ];
-
-/// The folders of `src`, from the bottom up. A folder may import from itself and from the folders
-/// before it.
-const FOLDERS: &[&str] = &[
-    "guide",
-    "base",
-    "io",
-    "resp",
-    "data",
-    "json",
-    "value",
-    "keyspace",
-    "log",
-    "rdb",
-    "search",
-    "shard",
-    "slot_map",
-    "planner",
-    "cluster",
-    "autopilot",
-    "sentinel",
-    "scripting",
-    "config",
-    "acl",
-    "observe",
-    "clients",
-    "memory",
-    "snapshot",
-    "aof",
-    "replication",
-    "durability",
-    "migration",
-    "forward",
-    "core",
-    "dispatch",
-    "types",
-    "commands",
-    "http",
-    "bus",
-    "process",
-    "server",
-    "cli",
-    "program",
-    "testing",
-    "internals",
-    "simulator",
-    "fuzz",
-    "lib",
-    "main",
-];
-
-/// The one import that points upwards. Through it, the lower folders get the list of further types.
-const UPWARD_IMPORT: (&str, &str) = ("src/value/extension.rs", "types");
 
 /// Words, and the only files and folders of `src` that may contain them outside of tests.
 const CONFINED: &[(&str, &[&str])] = &[
     // The simulator replaces sockets and files, so a node must reach them through `io`.
-    ("mio", &["io", "process"]),
-    ("socket2", &["io", "process"]),
-    ("fs", &["io", "process", "program", "cli", "config/load", "base/alloc"]),
-    // A subject is a type of its own. Some folders have other types with the name `Node`.
-    ("impl Node", &["server", "cluster", "planner", "data"]),
-    ("impl EventLoop", &["server"]),
-    ("impl Core", &["core"]),
+    ("mio", &["base/io", "server/process"]),
+    ("socket2", &["base/io", "server/process"]),
+    (
+        "fs",
+        &["base/io", "base/alloc", "node/config/load", "server/process", "server/cli", "program"],
+    ),
+    // The state of a subject belongs to a type of its own, and not to these two.
+    ("impl EventLoop", &["server/event_loop"]),
+    ("impl Core", &["node/core"]),
 ];
 
 /// Calls that hide a condition or an effect. Code in `src` uses `if` or `match` instead.
@@ -111,10 +59,12 @@ impl Source {
         Source { path: path.to_string(), text, code, comments }
     }
 
-    fn folder(&self) -> Option<&str> {
-        let inside = self.path.strip_prefix("src/")?;
-        let first = inside.split('/').next()?;
-        Some(first.strip_suffix(".rs").unwrap_or(first))
+    /// The directory of the file within `src`, up to the top-level module of its crate.
+    fn folder(&self) -> Option<String> {
+        let mut directories: Vec<&str> = self.path.strip_prefix("src/")?.split('/').collect();
+        directories.pop();
+        directories.truncate(2);
+        Some(directories.join("/"))
     }
 
     /// `place` is a file without its extension, or a folder, in `src`.
@@ -125,7 +75,7 @@ impl Source {
 
     /// The code that is part of the program.
     fn without_tests(&self) -> &str {
-        if self.path.contains("tests") || self.is_in("simulator") || self.is_in("fuzz") {
+        if self.path.contains("tests") || self.is_in("simulator") {
             return "";
         }
         self.code.split("mod tests {").next().unwrap_or_default()
@@ -234,62 +184,6 @@ fn word_starts<'a>(code: &'a str, word: &'a str) -> impl Iterator<Item = usize> 
     })
 }
 
-/// The range between the bracket at `open` and its closing bracket, without the brackets.
-fn bracketed(code: &str, open: usize) -> Option<Range<usize>> {
-    let mut depth = 0usize;
-    for (at, b) in code.bytes().enumerate().skip(open) {
-        match b {
-            b'(' | b'[' | b'{' => depth += 1,
-            b')' | b']' | b'}' => {
-                depth = depth.checked_sub(1)?;
-                if depth == 0 {
-                    return Some(open + 1..at);
-                }
-            }
-            _ => {}
-        }
-    }
-    None
-}
-
-/// Splits a list at the commas outside of brackets. Leaves out empty items.
-fn list_items(list: &str) -> Vec<&str> {
-    let (mut depth, mut start, mut previous) = (0i32, 0, b' ');
-    let mut items = Vec::new();
-    for (at, b) in list.bytes().enumerate() {
-        match b {
-            b'(' | b'[' | b'{' | b'<' => depth += 1,
-            b')' | b']' | b'}' => depth -= 1,
-            b'>' if previous != b'-' && previous != b'=' => depth -= 1,
-            b',' if depth == 0 => {
-                items.push(list[start..at].trim());
-                start = at + 1;
-            }
-            _ => {}
-        }
-        previous = b;
-    }
-    items.push(list[start..].trim());
-    items.retain(|item| !item.is_empty());
-    items
-}
-
-/// The folders that `code` imports with `crate::`, also in grouped imports.
-fn imported_folders(code: &str) -> Vec<&str> {
-    let mut folders = Vec::new();
-    for at in word_starts(code, "crate::") {
-        let path = at + "crate::".len();
-        let items = match code.as_bytes().get(path) {
-            Some(b'{') => bracketed(code, path).map_or(Vec::new(), |r| list_items(&code[r])),
-            _ => vec![&code[path..]],
-        };
-        let head = |item: &'_ str| item.bytes().take_while(|&b| is_word(b)).count();
-        folders.extend(items.into_iter().map(|item| &item[..head(item)]));
-    }
-    folders.retain(|folder| FOLDERS.contains(folder));
-    folders
-}
-
 fn check_sizes(source: &Source, findings: &mut Findings) {
     let mut note = |rule, place: String, size: usize, max: usize| {
         if size > max {
@@ -326,44 +220,6 @@ fn check_words(source: &Source, findings: &mut Findings) {
     for (word, places) in CONFINED {
         if !places.iter().any(|place| source.is_in(place)) {
             note(word, word_starts(source.without_tests(), word).count());
-        }
-    }
-}
-
-/// The depth of a file in the module tree: 1 for `src/server/mod.rs`, 2 for `src/server/cron.rs`.
-fn module_depth(path: &str) -> usize {
-    let inside = path.trim_start_matches("src/").trim_end_matches("/mod.rs");
-    inside.split('/').count()
-}
-
-/// Counts chains of `super::` that leave the folder. The check of imports does not find them.
-fn escapes(source: &Source) -> usize {
-    let chains = word_starts(&source.code, "super::").filter(|&at| {
-        let (before, chain) = source.code.split_at(at);
-        let steps = chain.split("super::").take_while(|between| between.is_empty()).count();
-        let inline = word_starts(before, "mod").any(|m| {
-            let rest = before[m + "mod".len()..].trim_start();
-            rest.trim_start_matches(|c: char| c.is_alphanumeric() || c == '_').starts_with(" {")
-        });
-        !before.ends_with("super::") && steps >= module_depth(&source.path) + usize::from(inline)
-    });
-    chains.count()
-}
-
-fn check_imports(source: &Source, findings: &mut Findings) {
-    let Some(folder) = source.folder() else { return };
-    let rank = |name: &str| FOLDERS.iter().position(|&r| r == name);
-    let Some(own) = rank(folder) else {
-        findings.insert(("unknown folder", source.path.clone()), 1);
-        return;
-    };
-    if escapes(source) > 0 {
-        findings.insert(("super leaves the folder", source.path.clone()), escapes(source));
-    }
-    for imported in imported_folders(&source.code) {
-        if rank(imported) > Some(own) && (source.path.as_str(), imported) != UPWARD_IMPORT {
-            let place = format!("{} {imported}", source.path);
-            *findings.entry(("import points upwards", place)).or_default() += 1;
         }
     }
 }
@@ -408,7 +264,6 @@ fn check(source: &Source) -> Findings {
     let mut findings = Findings::new();
     check_sizes(source, &mut findings);
     check_words(source, &mut findings);
-    check_imports(source, &mut findings);
     findings
 }
 
@@ -458,46 +313,23 @@ fn a_type_has_its_methods_in_few_files() {
 }
 
 #[test]
-fn imports_are_found_in_groups() {
-    let code = "use crate::{base::{clock, rng}, server, resp::Error};\nlet x = crate::core::X;";
-    assert_eq!(imported_folders(code), ["base", "server", "resp", "core"]);
-    let source = Source::new("src/data/x.rs", format!("//! x\n{code}"));
-    let findings = check(&source);
-    let upwards: Vec<&str> = findings.keys().map(|(_, place)| place.as_str()).collect();
-    assert_eq!(upwards, ["src/data/x.rs core", "src/data/x.rs server"]);
-}
-
-#[test]
-fn chains_of_super_stay_in_their_folder() {
-    let count = |path: &str, text: &str| escapes(&Source::new(path, text.to_string()));
-    assert_eq!(count("src/core/mod.rs", "use super::node;"), 1);
-    assert_eq!(count("src/core/x.rs", "use super::y; mod a;"), 0);
-    assert_eq!(count("src/core/x.rs", "use super::super::node;"), 1);
-    assert_eq!(count("src/core/x.rs", "mod tests { use super::super::y; }"), 0);
-    assert_eq!(count("src/core/x.rs", "mod tests { use super::super::super::node; }"), 1);
-    assert_eq!(count("src/core/tests/x.rs", "use super::super::y;"), 0);
-}
-
-#[test]
 fn every_rule_finds_its_violation() {
     let offences = [
         ("columns", "x".repeat(101)),
         ("file lines", "\n".repeat(FILE_LINES_MAX + 1)),
         ("mio", "use mio::Poll;".to_string()),
         ("fs", "use std::{fs, io};".to_string()),
-        ("impl Node", "impl Node {}".to_string()),
         ("impl Core", "impl Core {}".to_string()),
         (".filter(|_|", "link.filter(|_| is_due)".to_string()),
         (".inspect(", "next.inspect(|next| accept(next))".to_string()),
         ("#[ignore", "#[ignore = \"slow\"]".to_string()),
         ("fixme in a comment", concat!("// FIX", "ME later").to_string()),
-        ("import points upwards", "use crate::server::Node;".to_string()),
     ];
     for (rule, text) in offences {
-        let findings = check(&Source::new("src/dispatch/x.rs", format!("//! x\n{text}\n")));
+        let findings = check(&Source::new("src/node/dispatch/x.rs", format!("//! x\n{text}\n")));
         let rules: Vec<&str> = findings.keys().map(|(rule, _)| *rule).collect();
         assert_eq!(rules, [rule], "{text}");
     }
     let in_tests = "//! x\nmod tests {\n    use std::fs;\n}\n";
-    assert!(check(&Source::new("src/dispatch/x.rs", in_tests.to_string())).is_empty());
+    assert!(check(&Source::new("src/node/dispatch/x.rs", in_tests.to_string())).is_empty());
 }

@@ -8,6 +8,8 @@ mod restart;
 mod search;
 mod writes;
 
+use bench::Measures;
+
 fn main() -> std::process::ExitCode {
     let subcommands = [
         idle::SUBCOMMAND,
@@ -17,5 +19,5 @@ fn main() -> std::process::ExitCode {
         forwarding::SUBCOMMAND,
         search::SUBCOMMAND,
     ];
-    bench::main("cluster", Some(env!("CARGO_BIN_EXE_redis-rust")), &subcommands)
+    bench::main("cluster", Measures::Servers, &subcommands)
 }

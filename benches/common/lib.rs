@@ -7,7 +7,7 @@ mod options;
 mod server;
 mod table;
 
-pub use options::{Opt, Options, Subcommand, main, rounds};
+pub use options::{Measures, Opt, Options, Subcommand, main, rounds};
 pub use server::{Core, Sample, Server, Spec, proc_bytes};
 pub use table::{Rows, Table, figure, median, print_head, print_row};
 

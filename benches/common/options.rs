@@ -69,9 +69,17 @@ impl Options {
     }
 }
 
-/// Runs the subcommand that the command line names. `built` is the path of our server, if the
-/// subcommands start servers.
-pub fn main(program: &str, built: Option<&str>, subcommands: &[Subcommand]) -> ExitCode {
+/// What the subcommands of a benchmark program measure.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Measures {
+    /// Server processes: our release binary, and the servers that the command line names.
+    Servers,
+    /// Functions of our crates, in the process of the benchmark.
+    Functions,
+}
+
+/// Runs the subcommand that the command line names.
+pub fn main(program: &str, measures: Measures, subcommands: &[Subcommand]) -> ExitCode {
     // Cargo adds this argument.
     let mut args = std::env::args().skip(1).filter(|arg| arg != "--bench");
     let name = args.next().unwrap_or("--help".into());
@@ -83,15 +91,16 @@ pub fn main(program: &str, built: Option<&str>, subcommands: &[Subcommand]) -> E
         }
         return ExitCode::from(if name == "--help" { 0 } else { 2 });
     };
-    if let Err(error) = run(subcommand, args.collect(), built, &usage) {
+    if let Err(error) = run(subcommand, args.collect(), measures, &usage) {
         eprintln!("{name}: {error}");
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
 }
 
-fn run(subcommand: &Subcommand, args: Vec<String>, built: Option<&str>, usage: &str) -> Result {
-    let (shared, servers) = if built.is_some() { (OF_SERVERS, SERVERS) } else { (&[][..], "") };
+fn run(subcommand: &Subcommand, args: Vec<String>, measures: Measures, usage: &str) -> Result {
+    let (shared, servers) =
+        if measures == Measures::Servers { (OF_SERVERS, SERVERS) } else { (&[][..], "") };
     let (known, mut parser) =
         ([subcommand.options, shared, OF_ALL].concat(), getopts::Options::new());
     for &(name, default, help) in &known {
@@ -107,10 +116,10 @@ fn run(subcommand: &Subcommand, args: Vec<String>, built: Option<&str>, usage: &
         print!("{}", parser.usage(&format!("{about}\n\n{usage} {name} [OPTIONS]{servers}")));
         return Ok(());
     }
-    if let Some(built) = built {
+    if measures == Measures::Servers {
         let names = [vec![options.get("ours")?], options.given.free.clone()].concat();
         for (column, name) in names.iter().enumerate() {
-            options.servers.push(Spec::parse(name, column, built, &options)?);
+            options.servers.push(Spec::parse(name, column, &options)?);
         }
     } else if let Some(word) = options.given.free.first() {
         return Err(format!("unexpected argument {word}").into());

@@ -3,7 +3,7 @@
 use std::ffi::OsStr;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 use std::{env, fs, thread};
@@ -73,15 +73,39 @@ pub struct Spec {
     pub parent_dir: PathBuf,
 }
 
+/// Builds the release binary as a user would, and returns its path. It cannot be a dependency of
+/// the benchmarks, because Cargo provides only the library of another package.
+fn build_release_binary() -> Result<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["build", "--release", "--message-format=json-render-diagnostics"])
+        .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
+        .stderr(Stdio::inherit())
+        .output()?;
+    if !output.status.success() {
+        return Err("cargo cannot build the server".into());
+    }
+
+    for line in String::from_utf8(output.stdout)?.lines() {
+        let message: serde_json::Value = serde_json::from_str(line)?;
+        if let Some(path) = message["executable"].as_str()
+            && message["target"]["name"] == "redis-rust"
+        {
+            return Ok(path.to_string());
+        }
+    }
+    Err("cargo has not built the server".into())
+}
+
 impl Spec {
-    pub(crate) fn parse(text: &str, column: usize, built: &str, options: &Options) -> Result<Spec> {
+    pub(crate) fn parse(text: &str, column: usize, options: &Options) -> Result<Spec> {
         let (name, own) = text.split_at(text.find(" --").unwrap_or(text.len()));
-        let program = if name == "redis-rust" { built } else { name };
+        let is_ours = name == "redis-rust";
+        let program = if is_ours { &build_release_binary()? } else { name };
         let output = Command::new(program).arg("--version").output();
         let line = String::from_utf8(output.map_err(|error| format!("{name}: {error}"))?.stdout)?;
         let version = line.split(' ').find_map(|word| word.strip_prefix("v="));
         let title = match line.split(' ').next().zip(version) {
-            Some((maker, version)) if column > 0 && program != built => {
+            Some((maker, version)) if column > 0 && !is_ours => {
                 format!("{maker} {version}{own}")
             }
             _ => text.into(),

@@ -15,6 +15,8 @@ mod replication;
 mod snapshot;
 mod vectors;
 
+use bench::Measures;
+
 fn main() -> std::process::ExitCode {
     if floor::is_wanted() {
         floor::respond().expect("the responder runs until it is killed");
@@ -34,5 +36,5 @@ fn main() -> std::process::ExitCode {
         replication::SUBCOMMAND,
         vectors::SUBCOMMAND,
     ];
-    bench::main("node", Some(env!("CARGO_BIN_EXE_redis-rust")), &subcommands)
+    bench::main("node", Measures::Servers, &subcommands)
 }

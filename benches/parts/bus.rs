@@ -3,7 +3,7 @@
 //! are not served within three node timeouts.
 
 use bench::{Options, Result, Subcommand};
-use redis_rust::internals::cluster::wire::MessageKind;
+use cluster::wire::MessageKind;
 
 use crate::founding::NODE_TIMEOUT_MS;
 use crate::network::{Death, Network, Shape, Traffic};

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use redis_rust::internals::base::limits::SLOTS;
-use redis_rust::internals::cluster::Founder;
-use redis_rust::internals::cluster::{Address, Cluster, Copied, Env, Settings, SlotKeys};
-use redis_rust::internals::keyspace::Slot;
+use base::limits::SLOTS;
+use base::slots::Slot;
+use cluster::Founder;
+use cluster::{Address, Cluster, Copied, Env, Settings, SlotKeys};
 
 pub const START_MS: u64 = 1_700_000_000_000;
 pub const NODE_TIMEOUT_MS: u64 = 15_000;

@@ -6,15 +6,16 @@
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
+use base::limits::SLOTS;
+use base::rng::Rng;
+use base::slots::Slot;
 use bench::{Options, Result, Subcommand, figure, print_head, print_row};
-use redis_rust::Config;
-use redis_rust::internals::base::limits::SLOTS;
-use redis_rust::internals::base::rng::Rng;
-use redis_rust::internals::cluster::Founder;
-use redis_rust::internals::cluster::{Address, Cluster, NodeId, Settings, ShardId};
-use redis_rust::internals::core::{Core, Now};
-use redis_rust::internals::value::NewValue;
-use redis_rust::internals::{commands, http};
+use cluster::Founder;
+use cluster::{Address, Cluster, NodeId, Settings, ShardId};
+use node::config::Config;
+use node::core::{Core, Now};
+use server::http;
+use storage::value::NewValue;
 
 pub const SUBCOMMAND: Subcommand = Subcommand {
     name: "http",
@@ -61,7 +62,7 @@ fn core() -> Core {
     for number in 0..KEYS {
         let name = number.to_string();
         let key = core.keyspace.key(name.as_bytes());
-        if usize::from(key.slot().0) < SLOTS / 3 {
+        if usize::from(Slot::of_key(key.bytes()).0) < SLOTS / 3 {
             core.keyspace.insert(0, &key, NewValue::Int(7), None);
         }
     }

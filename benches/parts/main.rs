@@ -11,6 +11,8 @@ mod strings;
 mod table;
 mod timing;
 
+use bench::Measures;
+
 fn main() -> std::process::ExitCode {
     let subcommands = [
         table::SUBCOMMAND,
@@ -20,5 +22,5 @@ fn main() -> std::process::ExitCode {
         bus::SUBCOMMAND,
         planner::SUBCOMMAND,
     ];
-    bench::main("parts", None, &subcommands)
+    bench::main("parts", Measures::Functions, &subcommands)
 }

@@ -3,12 +3,12 @@
 
 use std::collections::VecDeque;
 
+use base::rng::Rng;
+use base::slots::Slot;
 use bytes::Bytes;
-use redis_rust::internals::base::rng::Rng;
-use redis_rust::internals::cluster::entries::EntrySource;
-use redis_rust::internals::cluster::wire::MessageKind;
-use redis_rust::internals::cluster::{Action, Cluster, Env, LinkId, LogProgress, Settings, State};
-use redis_rust::internals::keyspace::Slot;
+use cluster::entries::EntrySource;
+use cluster::wire::MessageKind;
+use cluster::{Action, Cluster, Env, LinkId, LogProgress, Settings, State};
 use rustc_hash::FxHashMap;
 
 use crate::founding::{IP, START_MS, env, founder, node_at, settings, slots_of};
@@ -119,7 +119,7 @@ impl Network {
             for node in self.shape.nodes_beside(shard) {
                 let cluster = &mut self.nodes[node].cluster;
                 cluster.settings = Settings {
-                    replicas_to_ack: redis_rust::internals::shard::Acks::fixed(acks),
+                    replicas_to_ack: consensus::shard::Acks::fixed(acks),
                     ..settings(node)
                 };
                 cluster.apply_settings();

@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use base::rng::Rng;
 use bench::{Options, Result, Subcommand, figure, print_head, print_row};
 use bytes::Bytes;
-use redis_rust::internals::autopilot::{self, Autopilot, Facts, Measured};
-use redis_rust::internals::base::rng::Rng;
-use redis_rust::internals::cluster::{Action, Cluster, LinkId, Seed};
-use redis_rust::internals::planner::SlotUse;
+use cluster::autopilot::{self, Autopilot, Facts, Measured};
+use cluster::planner::SlotUse;
+use cluster::{Action, Cluster, LinkId, Seed};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::founding::{IP, START_MS, env, founder, node_at, settings, slots_of};
@@ -129,10 +129,10 @@ fn found(case: Case) -> Vec<Cluster> {
 impl Run {
     fn new(case: Case) -> Run {
         let (peers, inbox, turns) = Default::default();
-        let nodes = found(case);
+        let mut nodes = found(case);
         let directives = autopilot::Settings { replicas_per_shard: SIZE - 1, ..Default::default() };
         let start = |node| Autopilot::start(node, directives, Rng::seeded(1)).expect("no state");
-        let autopilots = nodes.iter().map(start).collect();
+        let autopilots = nodes.iter_mut().map(start).collect();
         let mut run = Run { case, nodes, autopilots, time_ms: 0, peers, inbox, turns };
         run.nodes[0].settings.gossip_percent = 0;
         run.run_until(BEGIN_MS);

@@ -3,11 +3,11 @@
 
 use std::hint::black_box;
 
+use base::limits::PIPELINE_BATCH;
+use base::long_double::LongDouble;
+use base::numbers::{parse_f64, parse_i64, write_double};
+use base::resp::{Batch, Limits, Parser, Sender};
 use bench::{Options, Result, Subcommand};
-use redis_rust::internals::base::limits::PIPELINE_BATCH;
-use redis_rust::internals::base::long_double::LongDouble;
-use redis_rust::internals::base::numbers::{parse_f64, parse_i64, write_double};
-use redis_rust::internals::resp::{Batch, Limits, Parser, Sender};
 
 use crate::timing::Timer;
 

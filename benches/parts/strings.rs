@@ -3,13 +3,13 @@
 
 use std::hint::black_box;
 
+use base::resp::OwnedArgs;
 use bench::{Options, Result, Subcommand};
-use redis_rust::Config;
-use redis_rust::internals::clients::Client;
-use redis_rust::internals::core::{Core, Now};
-use redis_rust::internals::dispatch::Table;
-use redis_rust::internals::dispatch::execute::{Request, process};
-use redis_rust::internals::resp::OwnedArgs;
+use node::clients::Client;
+use node::config::Config;
+use node::core::{Core, Now};
+use node::dispatch::Table;
+use node::dispatch::execute::{Request, process};
 
 use crate::timing::Timer;
 
@@ -29,7 +29,7 @@ struct Bench {
 impl Bench {
     fn new() -> Self {
         let config = Config::default();
-        let table = redis_rust::internals::commands::table(&config).expect("the table builds");
+        let table = commands::table(&config).expect("the table builds");
         let now = Now::at(1_700_000_000_000_000);
         let mut core = Core::new(config, table.full_names(), now);
         let token = core.clients.add(now.ms());

@@ -3,9 +3,9 @@
 
 use std::time::Instant;
 
+use base::{hash::hash, rng::Rng};
 use bench::{Options, Result, Subcommand};
-use redis_rust::internals::base::{hash::hash, rng::Rng};
-use redis_rust::internals::data::hashtable::{Entry, Table};
+use storage::data::hashtable::{Entry, Table};
 
 use crate::timing::Timer;
 

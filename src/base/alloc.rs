@@ -17,15 +17,14 @@ mod slabs;
 mod spare;
 mod sparse;
 
-pub use spare::append_at_most;
-pub use sparse::{FINDS_SPARSE_SLABS, Mover};
-
 #[cfg(feature = "jemalloc")]
 pub use blocks::{defer_unmapping, take_freed, take_surplus};
 #[cfg(fuzzing)]
 pub use counted::thread_allocated;
 #[cfg(feature = "jemalloc")]
 pub use jemalloc::*;
+pub use spare::append_at_most;
+pub use sparse::{FINDS_SPARSE_SLABS, Mover};
 #[cfg(not(feature = "jemalloc"))]
 pub use system::*;
 
@@ -313,7 +312,7 @@ mod jemalloc {
 
     /// Returns how many bytes the calling thread has allocated since it started. Tests use this to
     /// limit the memory of an operation.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn thread_allocated() -> u64 {
         let allocated = read::<*const u64>(c"thread.allocatedp").filter(|at| !at.is_null());
         // SAFETY: `allocated` points to a counter that jemalloc keeps until this thread ends. Only
@@ -663,7 +662,7 @@ mod system {
     }
 
     /// Returns 0, because the counter needs jemalloc.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn thread_allocated() -> u64 {
         0
     }

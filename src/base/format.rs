@@ -106,7 +106,7 @@ fn without_controls(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::bounds;
+    use crate::bounds;
 
     #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
     struct Sample {

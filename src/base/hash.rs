@@ -12,16 +12,15 @@ static SEED: [AtomicU64; 2] = [AtomicU64::new(0), AtomicU64::new(0)];
 /// Chooses the seed of the process, unless it is already chosen. Must run before the first key is
 /// stored. The seed is derived from `phrase` (`hash-seed`), or else it is random. Returns false if
 /// the process already has a seed that is not derived from `phrase`.
+///
+/// Unit tests and the simulator never call this function, because their tests share one process
+/// and must be repeatable. Their seed stays 0.
 pub fn choose_seed(phrase: Option<&[u8]>) -> bool {
     static CHOSEN: OnceLock<[u64; 2]> = OnceLock::new();
-    if cfg!(any(test, fuzzing)) {
-        // Unit tests share one process. When the first node starts, other tests already have keys.
-        return true;
-    }
     let mut bytes = [0u8; 16];
     match phrase {
         Some(phrase) => bytes.copy_from_slice(&Sha256::digest(phrase)[..16]),
-        None => crate::base::rng::fill_secret(&mut bytes),
+        None => crate::rng::fill_secret(&mut bytes),
     }
     let number = u128::from_le_bytes(bytes);
     let wanted = [number as u64, (number >> 64) as u64];
@@ -61,7 +60,7 @@ pub fn murmur64a(bytes: &[u8], seed: u64) -> u64 {
 }
 
 /// Returns two names whose hashes have the same low 32 bits.
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 pub fn twins() -> [Vec<u8>; 2] {
     let twins = ["80600", "109355"].map(|name| name.as_bytes().to_vec());
     assert_eq!(hash(&twins[0]) as u32, hash(&twins[1]) as u32);

@@ -327,8 +327,9 @@ fn repeat(out: &mut [u8], from: usize, to: usize, count: usize) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn packed(input: &[u8]) -> Option<Vec<u8>> {
         let mut out = b"before".to_vec();

@@ -7,13 +7,13 @@ use std::collections::HashSet;
 
 use ring::rand::{SecureRandom, SystemRandom};
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 thread_local! {
     static SIMULATED_KERNEL: std::cell::RefCell<Option<Rng>> = Default::default();
 }
 
 /// Lets the secrets of this thread come from `rng`, so that a simulation can be repeated.
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 pub fn replace_kernel(rng: Option<Rng>) {
     SIMULATED_KERNEL.set(rng);
 }
@@ -25,7 +25,7 @@ pub fn replace_kernel(rng: Option<Rng>) {
 /// Panics if the kernel gives no random bytes. With a seed that can be guessed, clients could fill
 /// the hash tables with colliding keys.
 pub fn fill_secret(out: &mut [u8]) {
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     if SIMULATED_KERNEL
         .with_borrow_mut(|rng| rng.as_mut().map(|rng| out.fill_with(|| rng.next_u64() as u8)))
         .is_some()

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use crate::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
-use crate::base::rng;
-use crate::cluster::shared::Kind;
-use crate::config::OPEN_BUS;
-use crate::core::Core;
-use crate::dispatch::command::Categories;
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, rights, sharing};
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Error, Reply};
+use base::resp::cursor::parse_i64;
+use base::resp::{Error, Reply};
+use base::rng;
+use cluster::shared::Kind;
+use node::acl::{DEFAULT_USER, Denied, RulesError, Selector, has_blanks};
+use node::config::OPEN_BUS;
+use node::core::Core;
+use node::dispatch::command::Categories;
+use node::dispatch::declare::*;
+use node::dispatch::{Context, rights, sharing};
 
 /// The number of entries that ACL LOG shows by default.
 const LOG_COUNT: i64 = 10;
@@ -300,7 +300,7 @@ pub fn acl_save(ctx: &mut Context<'_>) -> Result<(), Error> {
     check_file(ctx)?;
     let path = ctx.core.config.path(&ctx.core.config.aclfile);
     ctx.core.acl.save(&path).map_err(|error| {
-        log::warn!("Writing ACL file for ACL SAVE: {}", crate::base::text::strerror(&error));
+        log::warn!("Writing ACL file for ACL SAVE: {}", base::text::strerror(&error));
         Error::err(
             "There was an error trying to save the ACLs. Please check the server logs for more \
              information",

@@ -4,17 +4,18 @@
 use std::borrow::Cow;
 use std::ops::Range;
 
+use base::numbers;
+use base::resp::cursor::parse_i64;
+use base::resp::{Args, Cursor, Error};
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::data::bits::{self, FieldType, Operation, Overflow};
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Key, Keyspace};
+use storage::value::{NewValue, Text, Type, Value, ValueRef};
+
 use super::computed::{self, Computed};
 use super::strings::string_bytes_max;
-use crate::base::numbers;
-use crate::data::bits::{self, FieldType, Operation, Overflow};
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Key, Keyspace};
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Args, Cursor, Error};
-use crate::value::{NewValue, Text, Type, Value, ValueRef};
 
 // ---- shared by several commands
 

@@ -3,16 +3,17 @@
 
 use std::ops::Range;
 
+use base::resp::Error;
+use node::clients::client::Deadline;
+use node::core::value_limits::of_lists as limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::waiting::WaitFor;
+use storage::value::list::End;
+
 use super::lists::{
     MultiPop, list_mut, move_element, parse_end, pop_first, pop_name, popped, take_one,
 };
-use crate::clients::client::Deadline;
-use crate::core::value_limits::of_lists as limits;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::waiting::WaitFor;
-use crate::resp::Error;
-use crate::value::list::End;
 
 /// BLPOP key [key …] timeout
 pub(super) fn blpop(ctx: &mut Context<'_>) -> Result<(), Error> {

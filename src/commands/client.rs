@@ -4,17 +4,17 @@ mod filter;
 
 use std::collections::BTreeSet;
 
-use self::filter::{Filter, Purpose};
-use crate::base::limits::CLIENT_NAME_BYTES_MAX;
-use crate::clients::client::{ClientFlags, ClientId};
-use crate::clients::pause::{PauseBy, PauseMode};
-use crate::core::Task;
-use crate::dispatch::blocked::{self, End};
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, one_server};
-use crate::resp::Error;
-use crate::resp::cursor::parse_i64;
+use base::limits::CLIENT_NAME_BYTES_MAX;
+use base::resp::Error;
+use base::resp::cursor::parse_i64;
+use node::clients::client::{ClientFlags, ClientId};
+use node::clients::pause::{PauseBy, PauseMode};
+use node::core::Task;
+use node::dispatch::blocked::{self, End};
+use node::dispatch::declare::*;
+use node::dispatch::{Context, one_server};
 
+use self::filter::{Filter, Purpose};
 use super::tracking;
 
 pub fn client_id(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -13,20 +13,19 @@ pub(super) mod slot_stats;
 
 use admin::*;
 use autopilot::*;
+use base::resp::{Error, Reply};
+use cluster::{AdminError, Cluster, Env, NodeFlags};
 use describe::*;
 use info::*;
 use keys::*;
 use migration::*;
+use node::clients::client::ClientFlags;
+use node::core::group::viewer;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
 pub(super) use scan::scan_one_server;
 use scan::*;
 use shared::*;
-
-use crate::clients::client::ClientFlags;
-use crate::cluster::{AdminError, Cluster, Env, NodeFlags};
-use crate::core::group::viewer;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::resp::{Error, Reply};
 
 /// The index of a subcommand's first argument.
 const FIRST: usize = 2;

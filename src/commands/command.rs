@@ -1,13 +1,13 @@
 //! COMMAND: describes the commands to clients.
 
-use crate::base::glob;
-use crate::dispatch::command::Categories;
-use crate::dispatch::declare::*;
-use crate::dispatch::keyspec::{self, Begin, Find, KeyFlags, Search};
-use crate::dispatch::syntax::{self, Argument, ArgumentType};
-use crate::dispatch::{Context, Registered, Table};
-use crate::resp::{Error, Reply};
-use crate::value::extension::modules;
+use base::glob;
+use base::resp::{Error, Reply};
+use node::dispatch::command::Categories;
+use node::dispatch::declare::*;
+use node::dispatch::keyspec::{self, Begin, Find, KeyFlags, Search};
+use node::dispatch::syntax::{self, Argument, ArgumentType};
+use node::dispatch::{Context, Registered, Table};
+use storage::value::extension::modules;
 
 const COMMAND_SUBCOMMANDS: &[Command] = &[
     Command::new("command|count", 2, command_count)

@@ -1,11 +1,11 @@
 //! COMMANDLOG and SLOWLOG: show and clear the logs of slow and large commands. SLOWLOG is a short
 //! form for the log of slow commands.
 
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::observe::command_log::LogKind;
-use crate::resp::Error;
-use crate::resp::cursor::parse_i64;
+use base::resp::Error;
+use base::resp::cursor::parse_i64;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::observe::command_log::LogKind;
 
 /// The default number of entries to show.
 const COUNT: usize = 10;

@@ -1,12 +1,13 @@
 //! Stores the results of BITOP, SORT STORE, and the STORE commands of sets, sorted sets and
 //! geospatial indexes.
 
+use base::numbers;
+use node::dispatch::Context;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Expiry, Free};
+use storage::value::{NewValue, Value, Zset};
+
 use super::expire::removal;
-use crate::base::numbers;
-use crate::dispatch::Context;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Expiry, Free};
-use crate::value::{NewValue, Value, Zset};
 
 /// The number of members in each ZADD that stands for a result.
 const MEMBERS_PER_COMMAND: usize = 512;

@@ -1,17 +1,15 @@
 //! CONFIG: shows and changes directives at run time, and writes them to the configuration file. The
 //! node applies the effects of a change.
 
-use crate::acl::{Acl, DEFAULT_USER};
-use crate::base::glob;
-use crate::base::text::strerror;
-use crate::cluster::shared::{Kind, Text, Value};
-use crate::config::{
-    Caller, Change, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup, sharable,
-};
-use crate::core::{Core, Task};
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, rights, sharing};
-use crate::resp::Error;
+use base::glob;
+use base::resp::Error;
+use base::text::strerror;
+use cluster::shared::{Kind, Text, Value};
+use node::acl::{Acl, DEFAULT_USER};
+use node::config::{Caller, Change, Flags as DirectiveFlags, OPEN_BUS, SetError, lookup, sharable};
+use node::core::{Core, Task};
+use node::dispatch::declare::*;
+use node::dispatch::{Context, rights, sharing};
 
 /// The index of the first pair of CONFIG SET, and of the first pattern of CONFIG GET.
 const FIRST: usize = 2;

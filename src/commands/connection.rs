@@ -1,13 +1,13 @@
 //! AUTH, HELLO, PING, ECHO, SELECT, RESET and QUIT: commands about the client's own connection.
 
-use crate::acl::{DEFAULT_USER, Reason};
-use crate::clients::client::ClientFlags;
-use crate::cluster::entries::{EntrySource, is_entry};
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, one_server, transaction};
-use crate::log::SELECT_UNSHARDED;
-use crate::resp::cursor::{parse_i32, parse_i64};
-use crate::resp::{Error, Protocol};
+use base::resp::cursor::{parse_i32, parse_i64};
+use base::resp::{Error, Protocol};
+use cluster::entries::{EntrySource, is_entry};
+use node::acl::{DEFAULT_USER, Reason};
+use node::clients::client::ClientFlags;
+use node::dispatch::declare::*;
+use node::dispatch::{Context, one_server, transaction};
+use storage::log::SELECT_UNSHARDED;
 
 use super::client::check_name;
 

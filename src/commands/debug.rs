@@ -6,20 +6,20 @@ mod inspect;
 mod protocol;
 mod settings;
 
-use crate::base::glob;
-use crate::core::Task;
-use crate::core::tasks::Reload;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::io::clock;
-use crate::keyspace::{ExpireMode, Lookup};
-use crate::resp::Error;
-use crate::resp::cursor::parse_i64;
-use crate::value::NewValue;
-
 use std::alloc::{Layout, handle_alloc_error};
 use std::ops::RangeInclusive;
 use std::time::Duration;
+
+use base::glob;
+use base::io::clock;
+use base::resp::Error;
+use base::resp::cursor::parse_i64;
+use node::core::Task;
+use node::core::tasks::Reload;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::{ExpireMode, Lookup};
+use storage::value::NewValue;
 
 type Subcommand = fn(&mut Context<'_>) -> Result<(), Error>;
 
@@ -269,7 +269,7 @@ fn populate(ctx: &mut Context<'_>) -> Result<(), Error> {
         let key = keyspace.key(&name);
         if keyspace.lookup_read_with(db, &key, Lookup::all()).is_none() {
             // The key may still be stored although it has expired.
-            keyspace.remove(db, &key, crate::keyspace::Free::Now);
+            keyspace.remove(db, &key, storage::keyspace::Free::Now);
             keyspace.insert(db, &key, NewValue::from_bytes(&value), None);
             if is_logged {
                 ctx.propagate(&[b"SET", &name, &value]);

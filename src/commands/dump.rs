@@ -1,23 +1,24 @@
 //! DUMP and RESTORE: convert values to portable bytes and back. The format is in `rdb`.
 
-use super::expire::{is_past, removal};
-use super::strings::string_bytes_max;
-use crate::base::limits::SHARED_STRING_BYTES_MIN;
-use crate::cluster::Fence;
-use crate::config::SanitizeDumpPayload;
-use crate::core::value_limits;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Free, Key};
-use crate::rdb::dump::{self, BadFooter, Checksum};
-use crate::rdb::{
+use base::limits::SHARED_STRING_BYTES_MIN;
+use base::resp::cursor::parse_i64;
+use base::resp::{Cursor, Error};
+use cluster::Fence;
+use node::config::SanitizeDumpPayload;
+use node::core::value_limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::snapshot::file_dialect;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Free, Key};
+use storage::rdb::dump::{self, BadFooter, Checksum};
+use storage::rdb::{
     Corrupt, Dialect, ReadLimits, Unsupported, WriteOptions, reason, unsupported, value,
 };
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Cursor, Error};
-use crate::snapshot::file_dialect;
-use crate::value::ValueRef;
+use storage::value::ValueRef;
+
+use super::expire::{is_past, removal};
+use super::strings::string_bytes_max;
 
 /// The number of bytes that a payload adds to a short value.
 const OVERHEAD_BYTES: usize = 16;
@@ -318,8 +319,9 @@ pub const COMMANDS: &[Command] = &[
 
 #[cfg(test)]
 mod tests {
+    use base::resp::OwnedArgs;
+
     use super::*;
-    use crate::resp::OwnedArgs;
 
     fn parsed(words: &str) -> Result<Options, String> {
         let args = OwnedArgs::from_parts(words.split(' ').map(str::as_bytes));

@@ -1,11 +1,12 @@
 //! EXPIRE, TTL, PERSIST and similar commands. They are declared in `keys`.
 
+use base::resp::Error;
+use base::resp::cursor::{Cursor, parse_i64};
+use node::dispatch::Context;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Free, Key, Lookup};
+
 use super::string_options::Clock;
-use crate::dispatch::Context;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Free, Key, Lookup};
-use crate::resp::Error;
-use crate::resp::cursor::{Cursor, parse_i64};
 
 /// Whether the time `at_ms` has passed, so that a key with this expiry must be deleted at once.
 /// Always false while a file is loaded, on a replica and for a slot migration, because the

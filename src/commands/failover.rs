@@ -1,13 +1,13 @@
 //! FAILOVER: hands the role of the primary to a replica. The handler checks the request and pauses
 //! writes. `replication/failover.rs` does the rest.
 
-use crate::clients::pause::{PauseBy, PauseMode};
-use crate::config::ReplicaOf;
-use crate::core::Task;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::replication::FailoverRequest;
-use crate::resp::Error;
+use base::resp::Error;
+use node::clients::pause::{PauseBy, PauseMode};
+use node::config::ReplicaOf;
+use node::core::Task;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::replication::FailoverRequest;
 
 /// FAILOVER `[TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`
 pub fn failover(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -5,13 +5,14 @@
 
 use std::ops::Range;
 
+use base::resp::cursor::{parse_i32, parse_i64};
+use base::resp::{Args, Cursor, Error};
+use base::text::error_text;
+use node::dispatch::Context;
+use storage::value::hash::EXPIRIES_MS;
+
 use super::expire::Conditions;
 use super::string_options::Clock;
-use crate::base::text::error_text;
-use crate::dispatch::Context;
-use crate::resp::cursor::{parse_i32, parse_i64};
-use crate::resp::{Args, Cursor, Error};
-use crate::value::hash::EXPIRIES_MS;
 
 /// Parses `FIELDS numfields field …` after the key, for commands without options.
 pub(super) fn parse_fields<'a>(

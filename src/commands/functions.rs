@@ -1,23 +1,24 @@
 //! FUNCTION, FCALL and FCALL_RO.
 
+use base::glob;
+use base::numbers::parse_i64;
+use base::resp::Error;
+use cluster::shared::{Kind, Text, Value};
+use node::clients::client::ClientFlags;
+use node::core::value_limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::dispatch::one_server;
+use node::dispatch::scripts::{self, Job};
+use node::dispatch::sharing::{self, Values};
+use scripting::ScriptArgs;
+use scripting::libraries::{Function, Libraries, Library, Policy, name_of};
+use storage::rdb::WriteOptions;
+use storage::rdb::dump::{self, BadFooter};
+use storage::rdb::library::{self, Invalid};
+
 use super::scripting::{key_count, show, slot_of};
 use super::strings::string_bytes_max;
-use crate::base::glob;
-use crate::base::numbers::parse_i64;
-use crate::clients::client::ClientFlags;
-use crate::cluster::shared::{Kind, Text, Value};
-use crate::core::value_limits;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::dispatch::one_server;
-use crate::dispatch::scripts::{self, Job};
-use crate::dispatch::sharing::{self, Values};
-use crate::rdb::WriteOptions;
-use crate::rdb::dump::{self, BadFooter};
-use crate::rdb::library::{self, Invalid};
-use crate::resp::Error;
-use crate::scripting::ScriptArgs;
-use crate::scripting::libraries::{Function, Libraries, Library, Policy, name_of};
 
 const NOT_FOUND: &str = "Library not found";
 
@@ -280,7 +281,7 @@ fn list(ctx: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn describe(reply: &mut crate::resp::Reply, name: &[u8], library: &Library, with_code: bool) {
+fn describe(reply: &mut base::resp::Reply, name: &[u8], library: &Library, with_code: bool) {
     reply.map(if with_code { 4 } else { 3 });
     reply.bulk(b"library_name");
     reply.bulk(name);

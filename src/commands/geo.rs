@@ -1,20 +1,21 @@
 //! Geospatial commands. An index is a sorted set whose scores are geohashes. `data::geohash`
 //! computes geohashes, and the cells that a search has to visit.
 
+use base::numbers;
+use base::resp::cursor::{Cursor, Keyword, parse_i32};
+use base::resp::{Args, Error, Reply};
+use node::core::value_limits::of_zsets as limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::data::geohash::{Outline, Point, Shape};
+use storage::data::listpack::Element;
+use storage::value::Zset;
+use storage::value::scored::Builder;
+use storage::value::zset::range::{ScoreBound, ScoreRange};
+
 use super::computed;
 use super::zset_ranges::store_at;
 use super::zsets::{Rules, add_members, read_zset, reply_member};
-use crate::base::numbers;
-use crate::core::value_limits::of_zsets as limits;
-use crate::data::geohash::{Outline, Point, Shape};
-use crate::data::listpack::Element;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::resp::cursor::{Cursor, Keyword, parse_i32};
-use crate::resp::{Args, Error, Reply};
-use crate::value::Zset;
-use crate::value::scored::Builder;
-use crate::value::zset::range::{ScoreBound, ScoreRange};
 
 /// The number of decimal places of a distance in replies.
 const DISTANCE_DECIMALS: u32 = 4;

@@ -2,16 +2,17 @@
 //! since Redis 7.4. HGETEX, HSETEX and HGETDEL exist since Redis 8. `value::hash` stores the
 //! expiries, and the keyspace removes expired fields. `field_options` parses the arguments.
 
+use base::resp::Error;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::Free;
+use storage::keyspace::events::EventClass;
+use storage::value::{Hash, Type, ValueRef};
+
 use super::expire::is_past;
 use super::field_options::{Access, Expiry, Options, parse_fields, parse_time};
 use super::hashes::{edit_hash, read_hash, reply_value, write_hash};
 use super::string_options::Clock;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::Free;
-use crate::keyspace::events::EventClass;
-use crate::resp::Error;
-use crate::value::{Hash, Type, ValueRef};
 
 /// Reply codes for single fields. `UNSET`: the field has no expiry. `NOT_MET`: NX, XX, GT or LT
 /// forbids the change. `DELETED`: the new expiry has already passed.

@@ -2,21 +2,22 @@
 
 use std::iter::once;
 
+use base::long_double::LongDouble;
+use base::numbers;
+use base::resp::cursor::parse_i64;
+use base::resp::draws::{self, Draw};
+use base::resp::{Args, Error, Reply};
+use node::core::value_limits::of_hashes as limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::data::listpack::Element;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Free, Key, Keyspace, RecordMut};
+use storage::value::hash::{Limits, Live};
+use storage::value::{Hash, NewValue, Type, Value};
+
 use super::scan::{ElementOptions, parse_cursor};
 use super::typed::{self, reply_element};
-use crate::base::long_double::LongDouble;
-use crate::base::numbers;
-use crate::core::value_limits::of_hashes as limits;
-use crate::data::listpack::Element;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Free, Key, Keyspace, RecordMut};
-use crate::resp::cursor::parse_i64;
-use crate::resp::draws::{self, Draw};
-use crate::resp::{Args, Error, Reply};
-use crate::value::hash::{Limits, Live};
-use crate::value::{Hash, NewValue, Type, Value};
 
 // ---- shared by several commands
 

@@ -2,16 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use base::limits::SLOTS;
+use base::numbers::parse_i64;
+use base::resp::{Cursor, Error, Reply};
+use base::slots::Slot;
+use cluster::{SlotSet, all_slots};
+use node::core::Core;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::observe::hot_keys::{HotKeys, Options, Ranking};
+
 use super::cluster::slot_stats::parse_slot;
-use crate::base::limits::SLOTS;
-use crate::base::numbers::parse_i64;
-use crate::cluster::{SlotSet, all_slots};
-use crate::core::Core;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::Slot;
-use crate::observe::hot_keys::{HotKeys, Options, Ranking};
-use crate::resp::{Cursor, Error, Reply};
 
 /// The default and the greatest value of COUNT.
 const COUNT: (usize, u64) = (10, 64);

@@ -1,12 +1,12 @@
 //! HyperLogLog commands. A HyperLogLog is a string. `data::hyperloglog` defines its format.
 
-use crate::data::hyperloglog::{self as hll, Corrupt, Form, REGISTERS, Union};
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{ExpireMode, Key, RecordMut};
-use crate::resp::Error;
-use crate::value::{Encoding, NewValue, Record, Value, ValueRef};
+use base::resp::Error;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::data::hyperloglog::{self as hll, Corrupt, Form, REGISTERS, Union};
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{ExpireMode, Key, RecordMut};
+use storage::value::{Encoding, NewValue, Record, Value, ValueRef};
 
 /// Returns the string of a record, and its form. Fails if the string has no HyperLogLog header.
 fn read_hll(record: &Record) -> Result<(&[u8], Form), Error> {

@@ -1,15 +1,16 @@
 //! INCREX: an increment with bounds and an expiry. It is declared in `strings`.
 
+use base::long_double::LongDouble;
+use base::numbers;
+use base::resp::{Cursor, Error, Reply};
+use node::dispatch::Context;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Expiry, Key};
+use storage::value::{NewValue, Record};
+
 use super::expire::{delete_as_expired, is_past};
 use super::string_options::{Clock, Deadline, ExpiryOption};
 use super::strings::{changed, propagate_set, resolve, string_float, string_i64};
-use crate::base::long_double::LongDouble;
-use crate::base::numbers;
-use crate::dispatch::Context;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Expiry, Key};
-use crate::resp::{Cursor, Error, Reply};
-use crate::value::{NewValue, Record};
 
 /// The arithmetic of BYINT or BYFLOAT.
 trait Number: Copy + PartialOrd {

@@ -3,9 +3,9 @@
 //! not once per key.
 
 use arrayvec::ArrayVec;
-
-use crate::dispatch::Context;
-use crate::keyspace::{Key, SlotFinder};
+use base::slots::SlotFinder;
+use node::dispatch::Context;
+use storage::keyspace::Key;
 
 /// The number of keys per batch. It is large enough to hide a cache miss, and small enough for the
 /// cache.

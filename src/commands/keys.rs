@@ -1,17 +1,18 @@
 //! Commands for keys of any type, such as DEL, RENAME and COPY. This file also declares the
 //! commands of `expire`, `scan` and `object`.
 
+use base::resp::cursor::parse_i32;
+use base::resp::{Args, Error};
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Free, Key, Lookup};
+use storage::value::Record;
+
 use super::expire::*;
 use super::key_batches::for_each_key;
 use super::object::*;
 use super::scan::*;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Free, Key, Lookup};
-use crate::resp::cursor::parse_i32;
-use crate::resp::{Args, Error};
-use crate::value::Record;
 
 // ---- DEL, EXISTS, TOUCH, TYPE
 

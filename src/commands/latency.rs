@@ -4,11 +4,11 @@
 mod doctor;
 mod graph;
 
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::dispatch::registry::Registered;
-use crate::observe::stats::CommandStats;
-use crate::resp::{Error, Reply};
+use base::resp::{Error, Reply};
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::dispatch::registry::Registered;
+use node::observe::stats::CommandStats;
 
 pub fn latency_doctor(ctx: &mut Context<'_>) -> Result<(), Error> {
     let report = doctor::report(ctx.core);

@@ -2,9 +2,10 @@
 //! table has one bit per cell, and proto-max-bulk-len limits the size of the table. To compute only
 //! the length, one row is enough.
 
+use base::resp::{Cursor, Error, Reply};
+use node::dispatch::Context;
+
 use super::strings::string_bytes;
-use crate::dispatch::Context;
-use crate::resp::{Cursor, Error, Reply};
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {

@@ -5,17 +5,18 @@
 
 use std::ops::Range;
 
+use base::resp::cursor::{parse_i64, parse_range};
+use base::resp::{Arg, Cursor, Error, Reply};
+use node::core::value_limits::of_lists as limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::data::listpack::Needle;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Free, Key, RecordMut};
+use storage::value::list::{Changed, Direction, End, Limits, Side};
+use storage::value::{List, NewValue, Record, Text, Value};
+
 use super::typed::{self, reply_element};
-use crate::core::value_limits::of_lists as limits;
-use crate::data::listpack::Needle;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Free, Key, RecordMut};
-use crate::resp::cursor::{parse_i64, parse_range};
-use crate::resp::{Arg, Cursor, Error, Reply};
-use crate::value::list::{Changed, Direction, End, Limits, Side};
-use crate::value::{List, NewValue, Record, Text, Value};
 
 // ---- shared by several commands
 

@@ -1,10 +1,10 @@
 //! LOLWUT: shows the version. Versions 5 and 6 also have a drawing. The drawings differ from
 //! Redis's, but have the same parameters.
 
-use crate::base::rng::Rng;
-use crate::dispatch::Context;
-use crate::resp::Error;
-use crate::resp::cursor::parse_i64;
+use base::resp::Error;
+use base::resp::cursor::parse_i64;
+use base::rng::Rng;
+use node::dispatch::Context;
 
 /// The maximum size of a drawing. It limits the work that a client can cause.
 const COLUMNS_MAX: i64 = 1000;

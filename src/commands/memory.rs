@@ -2,14 +2,14 @@
 
 mod doctor;
 
-use crate::base::alloc;
-use crate::core::Core;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::memory::MemoryUsage;
-use crate::observe::system::System;
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Error, Reply};
+use base::alloc;
+use base::resp::cursor::parse_i64;
+use base::resp::{Error, Reply};
+use node::core::Core;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::memory::MemoryUsage;
+use node::observe::system::System;
 
 fn current_usage(ctx: &Context<'_>) -> MemoryUsage {
     let clients_bytes = ctx.core.clients.memory(Some(ctx.client));

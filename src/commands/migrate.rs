@@ -5,21 +5,21 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use crate::base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
-use crate::clients::client::{Awaited, Deadline};
-use crate::cluster::{Fence, KeyNames, MigrateStep};
-use crate::core::Core;
-use crate::core::unit::Redacted;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::io::net::Destination;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Free, Key};
-use crate::migration::{Order, Outcome, Stage};
-use crate::rdb::{Dialect, WriteOptions, dump};
-use crate::resp::cursor::{Keyword, parse_i64};
-use crate::resp::{Args, Cursor, Error, write_header};
-use crate::value::Record;
+use base::io::net::Destination;
+use base::limits::BUS_PLAIN_PACKET_BYTES_MAX;
+use base::resp::cursor::{Keyword, parse_i64};
+use base::resp::{Args, Cursor, Error, write_header};
+use cluster::{Fence, KeyNames, MigrateStep};
+use node::clients::client::{Awaited, Deadline};
+use node::core::Core;
+use node::core::unit::Redacted;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::migration::{Order, Outcome, Stage};
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Free, Key};
+use storage::rdb::{Dialect, WriteOptions, dump};
+use storage::value::Record;
 
 /// The timeout if the client gives 0 or a negative number.
 const TIMEOUT_DEFAULT_MS: i64 = 1000;

@@ -1,10 +1,10 @@
 //! MODULE. The list names the modules of Redis whose commands are built in. MODULE LOAD returns an
 //! error.
 
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::resp::{Error, Reply};
-use crate::value::extension::modules;
+use base::resp::{Error, Reply};
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::value::extension::modules;
 
 pub fn module_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(

@@ -1,12 +1,12 @@
 //! OBJECT: shows the encoding and the last use of a value. These commands do not update the access
 //! time. They are declared in `keys`.
 
-use crate::config::MaxmemoryPolicy;
-use crate::core::Core;
-use crate::dispatch::Context;
-use crate::keyspace::Lookup;
-use crate::resp::Error;
-use crate::value::{Record, ValueRef};
+use base::resp::Error;
+use node::config::MaxmemoryPolicy;
+use node::core::Core;
+use node::dispatch::Context;
+use storage::keyspace::Lookup;
+use storage::value::{Record, ValueRef};
 
 /// The integers that Redis shares between keys (Redis: OBJ_SHARED_INTEGERS).
 const SHARED_INTEGERS: std::ops::Range<i64> = 0..10_000;

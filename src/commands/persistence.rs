@@ -1,12 +1,12 @@
 //! SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE. The handlers check whether a save or a rewrite may
 //! start now. If so, the node starts it and replies.
 
-use crate::core::Task;
-use crate::dispatch::Context;
-use crate::dispatch::command::Categories;
-use crate::dispatch::declare::*;
-use crate::resp::Error;
-use crate::snapshot::Purpose;
+use base::resp::Error;
+use node::core::Task;
+use node::dispatch::Context;
+use node::dispatch::command::Categories;
+use node::dispatch::declare::*;
+use node::snapshot::Purpose;
 
 const IN_PROGRESS: &str = "Background save already in progress";
 

@@ -1,12 +1,12 @@
 //! Pub/Sub: subscriptions, PUBLISH and PUBSUB. `clients::pubsub` stores subscriptions and delivers
 //! messages. In a cluster, messages also go to the other nodes.
 
-use crate::clients::pubsub::Kind;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::Slot;
-use crate::observe::slot_stats::SlotCost;
-use crate::resp::{Error, command_bytes};
+use base::resp::{Error, command_bytes};
+use base::slots::Slot;
+use node::clients::pubsub::Kind;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use node::observe::slot_stats::SlotCost;
 
 /// SUBSCRIBE channel [channel …]
 pub fn subscribe(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -1,11 +1,11 @@
 //! REPLICAOF, and the change of the role by PSYNC with FAILOVER.
 
-use crate::clients::client::ClientFlags;
-use crate::config::ReplicaOf;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::resp::Error;
-use crate::resp::cursor::parse_i64;
+use base::resp::Error;
+use base::resp::cursor::parse_i64;
+use node::clients::client::ClientFlags;
+use node::config::ReplicaOf;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
 
 /// `REPLICAOF <host port | NO ONE>`
 pub fn replicaof(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -1,21 +1,21 @@
 //! Replication: PSYNC, SYNC, REPLCONF, WAIT, WAITAOF and ROLE.
 
-use crate::aof::Status;
-use crate::base::limits::NODE_NAME_BYTES_MAX;
-use crate::base::text::split_args;
-use crate::clients::client::{Acks, ClientFlags, Deadline};
-use crate::clients::pause::PauseBy;
-use crate::cluster::NodeId;
-use crate::core::Task;
-use crate::dispatch::Context;
-use crate::dispatch::blocked::{self, NO_AOF};
-use crate::dispatch::command::Categories;
-use crate::dispatch::declare::*;
-use crate::replication::{Ack, OWN_CAPABILITY, Options, PsyncRequest};
-use crate::resp::Error;
-use crate::resp::cursor::{parse_i64, parse_range};
-use crate::shard::Term;
-use crate::snapshot::Contents;
+use base::limits::NODE_NAME_BYTES_MAX;
+use base::resp::Error;
+use base::resp::cursor::{parse_i64, parse_range};
+use base::text::split_args;
+use cluster::NodeId;
+use consensus::shard::Term;
+use node::aof::Status;
+use node::clients::client::{Acks, ClientFlags, Deadline};
+use node::clients::pause::PauseBy;
+use node::core::Task;
+use node::dispatch::Context;
+use node::dispatch::blocked::{self, NO_AOF};
+use node::dispatch::command::Categories;
+use node::dispatch::declare::*;
+use node::replication::{Ack, OWN_CAPABILITY, Options, PsyncRequest};
+use node::snapshot::Contents;
 
 /// A backup that is killed delays writes and snapshots at most for these times.
 const BACKUP_PAUSE_MS: u64 = 1000;

@@ -1,11 +1,11 @@
 //! KEYS, SCAN and RANDOMKEY. They are declared in `keys`. The keyspace decides how many keys one
 //! SCAN visits. No state is kept between two calls.
 
-use crate::base::{glob, numbers};
-use crate::dispatch::Context;
-use crate::keyspace::Keyspace;
-use crate::resp::{Cursor, Error};
-use crate::value::{Record, Type};
+use base::resp::{Cursor, Error};
+use base::{glob, numbers};
+use node::dispatch::Context;
+use storage::keyspace::Keyspace;
+use storage::value::{Record, Type};
 
 /// This pattern matches every key, so no comparison is needed.
 const ANY: &[u8] = b"*";

@@ -1,15 +1,15 @@
 //! EVAL, EVALSHA and SCRIPT.
 
-use crate::base::text::error_text;
-use crate::clients::client::DebugMode;
-use crate::dispatch::declare::*;
-use crate::dispatch::execute::show_to_monitors;
-use crate::dispatch::scripts::{self, Job};
-use crate::dispatch::{Context, debugging};
-use crate::keyspace::Slot;
-use crate::resp::Error;
-use crate::scripting::digest::{self, Name};
-use crate::scripting::{Engine, ScriptArgs};
+use base::resp::Error;
+use base::slots::Slot;
+use base::text::error_text;
+use node::clients::client::DebugMode;
+use node::dispatch::declare::*;
+use node::dispatch::execute::show_to_monitors;
+use node::dispatch::scripts::{self, Job};
+use node::dispatch::{Context, debugging};
+use scripting::digest::{self, Name};
+use scripting::{Engine, ScriptArgs};
 
 /// Checks and returns the number of keys. `number` is the parsed argument at index 2.
 pub(super) fn key_count(ctx: &Context<'_>, number: i64) -> Result<usize, Error> {
@@ -59,7 +59,7 @@ fn evaluate(ctx: &mut Context<'_>, by_name: bool, read_only: bool) -> Result<(),
     show(ctx);
     let named =
         if by_name { Some(digest::parse(ctx.args.at(1)).ok_or(Error::NoScript)?) } else { None };
-    let keys = key_count(ctx, crate::resp::cursor::parse_i64(ctx.args.at(2))?)?;
+    let keys = key_count(ctx, base::resp::cursor::parse_i64(ctx.args.at(2))?)?;
     if let Some(mode) = ctx.client.debug_mode {
         if by_name {
             return Err(Error::err("Please use EVAL instead of EVALSHA for debugging"));

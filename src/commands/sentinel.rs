@@ -1,14 +1,14 @@
 //! The commands of `sentinel-port`: SENTINEL, and this port's forms of INFO and ROLE. The answers
-//! come from `crate::sentinel`.
+//! come from `cluster::sentinel`.
 
-use crate::cluster::{NoFailover, Node};
-use crate::core::Core;
-use crate::core::group::asker;
-use crate::core::info::Sections;
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, scripts};
-use crate::resp::{Error, Reply};
-use crate::sentinel::{Kind, View};
+use base::resp::{Error, Reply};
+use cluster::sentinel::{Kind, View};
+use cluster::{NoFailover, Node};
+use node::core::Core;
+use node::core::group::asker;
+use node::core::info::Sections;
+use node::dispatch::declare::*;
+use node::dispatch::{Context, scripts};
 
 /// The commands that `sentinel-port` shares with the other ports. A container stands for all its
 /// subcommands. None of them may use keys or show other clients, because the gates for data skip

@@ -1,17 +1,17 @@
 //! Commands for the whole server: INFO, databases, shutdown and others.
 
-use crate::clients::client::ClientFlags;
-use crate::clients::client::{Awaited, Deadline};
-use crate::cluster::{AdminError, SlotKeys};
-use crate::core::ShutdownOptions;
-use crate::core::Task;
-use crate::core::info::Sections;
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, one_server, scripts};
-use crate::keyspace::Free;
-use crate::keyspace::Slot;
-use crate::resp::Error;
-use crate::resp::cursor::parse_i64;
+use base::resp::Error;
+use base::resp::cursor::parse_i64;
+use base::slots::Slot;
+use cluster::{AdminError, SlotKeys};
+use node::clients::client::ClientFlags;
+use node::clients::client::{Awaited, Deadline};
+use node::core::ShutdownOptions;
+use node::core::Task;
+use node::core::info::Sections;
+use node::dispatch::declare::*;
+use node::dispatch::{Context, one_server, scripts};
+use storage::keyspace::Free;
 
 use super::lolwut::lolwut;
 use super::search::flush_with_catalog;

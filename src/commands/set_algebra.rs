@@ -2,16 +2,17 @@
 //! a key. They are declared in `sets`. `value::set::algebra` computes the results. A missing key
 //! counts as an empty set.
 
+use base::resp::cursor::parse_i64;
+use base::resp::{Error, Reply};
+use node::core::value_limits::of_sets as limits;
+use node::dispatch::Context;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Key, Keyspace};
+use storage::value::set::{Limits, algebra};
+use storage::value::{Set, Value, ValueRef};
+
 use super::computed::{self, Computed};
 use super::sets::{read_set, reply_member};
-use crate::core::value_limits::of_sets as limits;
-use crate::dispatch::Context;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Key, Keyspace};
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Error, Reply};
-use crate::value::set::{Limits, algebra};
-use crate::value::{Set, Value, ValueRef};
 
 /// An operation on several sets.
 type Operation = fn(&[Option<&Set>], Limits) -> Set;

@@ -1,22 +1,23 @@
 //! Set commands. `value::set` chooses the encoding. This file passes the configured limits to it.
 //! Unions, differences and intersections are in `set_algebra`.
 
+use base::resp::cursor::parse_range;
+use base::resp::draws::{self, Draw};
+use base::resp::{Error, Reply};
+use node::core::value_limits::of_sets as limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::data::listpack::Element;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Expiry, Free, Key, Keyspace, RecordMut};
+use storage::value::set::{Limits, algebra};
+use storage::value::{Encoding, NewValue, Set, Type, Value};
+
 use super::expire::removal;
 use super::scan::{ElementOptions, parse_cursor};
 use super::set_algebra::*;
 use super::typed;
 pub(super) use super::typed::reply_element as reply_member;
-use crate::core::value_limits::of_sets as limits;
-use crate::data::listpack::Element;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Expiry, Free, Key, Keyspace, RecordMut};
-use crate::resp::cursor::parse_range;
-use crate::resp::draws::{self, Draw};
-use crate::resp::{Error, Reply};
-use crate::value::set::{Limits, algebra};
-use crate::value::{Encoding, NewValue, Set, Type, Value};
 
 /// SPOP usually removes members from the set. If it pops at least `REMAINING_SHARE` times as many
 /// members as it leaves, it moves the remaining members to a new set instead (Redis:

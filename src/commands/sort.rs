@@ -7,21 +7,23 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
+use base::numbers;
+use base::resp::cursor::{Cursor, Keyword};
+use base::resp::{Args, Error};
+use base::slots::Slot;
+use node::core::Core;
+use node::core::value_limits::of_lists;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::data::listpack::Element;
+use storage::data::quicklist::Quicklist;
+use storage::keyspace::Keyspace;
+use storage::keyspace::events::EventClass;
+use storage::value::list::{Changed, Direction, End};
+use storage::value::{List, Value, ValueRef};
+
 use super::computed::{self, Computed};
 use super::hashes::read_hash;
-use crate::base::numbers;
-use crate::core::Core;
-use crate::core::value_limits::of_lists;
-use crate::data::listpack::Element;
-use crate::data::quicklist::Quicklist;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Keyspace, Slot};
-use crate::resp::cursor::{Cursor, Keyword};
-use crate::resp::{Args, Error};
-use crate::value::list::{Changed, Direction, End};
-use crate::value::{List, Value, ValueRef};
 
 // ---- options
 
@@ -539,8 +541,9 @@ pub const COMMANDS: &[Command] = &[
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn elements_of<'a>(texts: impl IntoIterator<Item = &'a [u8]>) -> Elements {
         let mut elements = Elements::default();

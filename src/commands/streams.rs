@@ -14,6 +14,9 @@ mod read;
 mod release;
 
 use add::{xadd, xtrim};
+use base::resp::Error;
+use base::resp::cursor::parse_i64;
+use base::text::error_text;
 use claim::{xautoclaim, xclaim};
 use delete::{xackdel, xdelex};
 use groups::{
@@ -22,20 +25,17 @@ use groups::{
 };
 use idempotent::{xcfgset, xidmprecord};
 use info::{xinfo_consumers, xinfo_groups, xinfo_help, xinfo_stream};
+use node::dispatch::Context;
+use node::dispatch::declare::*;
 use pending::xpending;
 use read::{read_keys, xread, xreadgroup};
 use release::xnack;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Key, RecordMut};
+use storage::value::stream::Id;
+use storage::value::{Record, Stream};
 
 use super::typed;
-use crate::base::text::error_text;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Key, RecordMut};
-use crate::resp::Error;
-use crate::resp::cursor::parse_i64;
-use crate::value::stream::Id;
-use crate::value::{Record, Stream};
 
 // ---- shared by several commands
 

@@ -1,8 +1,8 @@
 //! The options of SET, MSETEX, DELEX and GETEX, and the expiry arguments of SETEX and PSETEX. This
 //! file does not access keys or the clock.
 
-use crate::resp::Error;
-use crate::resp::cursor::{Cursor, parse_i64};
+use base::resp::Error;
+use base::resp::cursor::{Cursor, parse_i64};
 
 /// The condition for SET to write the key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -216,8 +216,9 @@ pub(super) fn parse_getex(mut cursor: Cursor<'_>) -> Result<ExpiryOption<'_>, Er
 
 #[cfg(test)]
 mod tests {
+    use base::resp::OwnedArgs;
+
     use super::*;
-    use crate::resp::OwnedArgs;
 
     fn set(line: &str) -> Result<(Condition, bool, bool), Error> {
         let args = OwnedArgs::from_parts(line.split(' ').map(str::as_bytes));

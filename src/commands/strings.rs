@@ -3,6 +3,16 @@
 
 use std::ops::Range;
 
+use base::limits::SHARED_STRING_BYTES_MIN;
+use base::long_double::LongDouble;
+use base::resp::cursor::{parse_i32, parse_i64};
+use base::resp::{Error, Reply};
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{self, Free, Key};
+use storage::value::{NewValue, Record, Type, Value, ValueRef};
+
 use super::expire::{delete_as_expired, is_past};
 use super::increx::increx;
 use super::key_batches::for_each_key;
@@ -10,15 +20,6 @@ use super::lcs::lcs;
 use super::string_options::{
     Clock, Comparison, Condition, Deadline, ExpiryOption, SetOptions, digest_of, parse_getex,
 };
-use crate::base::limits::SHARED_STRING_BYTES_MIN;
-use crate::base::long_double::LongDouble;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{self, Free, Key};
-use crate::resp::cursor::{parse_i32, parse_i64};
-use crate::resp::{Error, Reply};
-use crate::value::{NewValue, Record, Type, Value, ValueRef};
 
 /// GETRANGE shares a string with its reply only for at least this fraction of the string. A write
 /// would copy the whole string while the reply is unsent.

@@ -4,11 +4,11 @@
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
 
-use crate::base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
-use crate::clients::tracking::{ClientTracking, TrackingMode};
-use crate::clients::{Client, ClientId};
-use crate::dispatch::Context;
-use crate::resp::{Cursor, Error};
+use base::limits::{TRACKING_PREFIX_BYTES_MAX, TRACKING_PREFIXES_MAX};
+use base::resp::{Cursor, Error};
+use node::clients::tracking::{ClientTracking, TrackingMode};
+use node::clients::{Client, ClientId};
+use node::dispatch::Context;
 
 /// The options of CLIENT TRACKING. They may still contradict each other.
 #[derive(Debug, Default)]

@@ -1,9 +1,9 @@
 //! MULTI, EXEC, DISCARD, WATCH and UNWATCH.
 
-use crate::clients::client::ClientFlags;
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, one_server, transaction};
-use crate::resp::Error;
+use base::resp::Error;
+use node::clients::client::ClientFlags;
+use node::dispatch::declare::*;
+use node::dispatch::{Context, one_server, transaction};
 
 pub fn multi(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.client.is(ClientFlags::MULTI) {

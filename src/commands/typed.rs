@@ -1,10 +1,10 @@
 //! Access to values that must have a certain type. A value of another type is an error. This file
 //! also writes elements to replies.
 
-use crate::data::listpack::Element;
-use crate::keyspace::{Key, Keyspace, RecordMut};
-use crate::resp::{Error, Reply};
-use crate::value::{Hash, List, Record, Set, Stream, ValueMut, ValueRef, Zset};
+use base::resp::{Error, Reply};
+use storage::data::listpack::Element;
+use storage::keyspace::{Key, Keyspace, RecordMut};
+use storage::value::{Hash, List, Record, Set, Stream, ValueMut, ValueRef, Zset};
 
 /// A type of values that can be edited in place.
 pub(super) trait Typed {

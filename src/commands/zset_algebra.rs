@@ -2,19 +2,20 @@
 //! result or store it at a key. `value::zset::algebra` computes the results. A missing key counts
 //! as an empty set.
 
+use base::numbers;
+use base::resp::Error;
+use base::resp::cursor::{Cursor, parse_i64};
+use node::core::value_limits::of_zsets as limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::{Key, Keyspace};
+use storage::value::zset::Limits;
+use storage::value::zset::algebra::{self, Aggregate, Source, Weighted};
+use storage::value::{Value, ValueRef, Zset};
+
 use super::computed;
 use super::zset_ranges::store_at;
 use super::zsets::reply_members;
-use crate::base::numbers;
-use crate::core::value_limits::of_zsets as limits;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::{Key, Keyspace};
-use crate::resp::Error;
-use crate::resp::cursor::{Cursor, parse_i64};
-use crate::value::zset::Limits;
-use crate::value::zset::algebra::{self, Aggregate, Source, Weighted};
-use crate::value::{Value, ValueRef, Zset};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Operation {

@@ -1,12 +1,13 @@
 //! Sorted set commands that block while their sorted sets are empty. They pop members with
 //! functions of `zset_pops`.
 
+use base::resp::Error;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::waiting::WaitFor;
+
 use super::blocking_lists::wait_for_any;
 use super::zset_pops::{End, Layout, PopArgs, pop_first};
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::waiting::WaitFor;
-use crate::resp::Error;
 
 /// BZPOPMIN key [key …] timeout
 pub(super) fn bzpopmin(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -1,14 +1,15 @@
 //! Commands that pop members from the ends of sorted sets, or return random members. Shared code is
 //! in `zsets`.
 
+use base::numbers;
+use base::resp::cursor::parse_range;
+use base::resp::draws::{self, Draw};
+use base::resp::{Args, Error, Protocol, Reply};
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::Key;
+
 use super::zsets::{begin_members, read_zset, removed, reply_member, reply_scored, zset_mut};
-use crate::base::numbers;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::Key;
-use crate::resp::cursor::parse_range;
-use crate::resp::draws::{self, Draw};
-use crate::resp::{Args, Error, Protocol, Reply};
 
 // ---- popping members
 

@@ -3,20 +3,21 @@
 
 use std::ops::Range;
 
+use base::resp::cursor::parse_i64;
+use base::resp::{Args, Error};
+use node::core::value_limits::of_zsets as limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::keyspace::events::EventClass;
+use storage::value::zset::{LexRange, Limits, ScoreRange};
+use storage::value::{Value, Zset};
+
 use super::computed::{self, Computed};
 use super::sets::reply_member;
 use super::zsets::{
     begin_members, parse_members, parse_scores, propagate_ranks, ranks_between, read_zset,
     reply_scored,
 };
-use crate::core::value_limits::of_zsets as limits;
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Args, Error};
-use crate::value::zset::{LexRange, Limits, ScoreRange};
-use crate::value::{Value, Zset};
 
 /// The kind of a range: by rank, score or member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,21 +4,22 @@
 
 use std::ops::Range;
 
+use base::numbers;
+use base::resp::cursor::parse_i64;
+use base::resp::{Args, Error, Reply};
+use node::core::value_limits::of_zsets as limits;
+use node::dispatch::Context;
+use node::dispatch::declare::*;
+use storage::data::listpack::{Element, Listpack};
+use storage::keyspace::events::EventClass;
+use storage::keyspace::{Free, Key, Keyspace, RecordMut};
+use storage::value::zset::range::NoBound;
+use storage::value::zset::{Change, LexRange, ScoreRange};
+use storage::value::{NewValue, Type, Value, Zset};
+
 use super::scan::{ElementOptions, parse_cursor};
 use super::typed;
 pub(super) use super::typed::reply_element as reply_member;
-use crate::base::numbers;
-use crate::core::value_limits::of_zsets as limits;
-use crate::data::listpack::{Element, Listpack};
-use crate::dispatch::Context;
-use crate::dispatch::declare::*;
-use crate::keyspace::events::EventClass;
-use crate::keyspace::{Free, Key, Keyspace, RecordMut};
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Args, Error, Reply};
-use crate::value::zset::range::NoBound;
-use crate::value::zset::{Change, LexRange, ScoreRange};
-use crate::value::{NewValue, Type, Value, Zset};
 
 // ---- shared by several commands
 

@@ -3,7 +3,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use base::io::clock;
+use base::resp::{self, Output};
 use mlua::{Lua, Table};
+use storage::log::Targets;
 
 use super::arguments::Arguments;
 use super::engine::{Kind, Version};
@@ -12,9 +15,6 @@ use super::host::with_host;
 use super::raise::{self, Raised, error_line};
 use super::stack::{self, Args, Item, Results};
 use super::{debugger, digest};
-use crate::io::clock;
-use crate::log::Targets;
-use crate::resp::{self, Output};
 
 /// The levels of `redis.log`, lowest first.
 const LOG_LEVELS: &[(&str, log::Level)] = &[
@@ -79,7 +79,7 @@ pub(super) fn add_log(lua: &Lua, table: &Table) -> mlua::Result<()> {
 
 /// The version of Redis that scripts see.
 pub(super) fn add_version(table: &Table, version: Version) -> mlua::Result<()> {
-    table.raw_set("SERVER_NAME", env!("CARGO_PKG_NAME"))?;
+    table.raw_set("SERVER_NAME", "redis-rust")?;
     table.raw_set("REDIS_VERSION", version.to_string())?;
     table.raw_set("REDIS_VERSION_NUM", version.number())
 }

@@ -1,11 +1,12 @@
 //! The arguments of `redis.call`, converted to a request. `api.rs` reuses the buffers, so that a
 //! call needs no new memory.
 
+use base::limits::BIG_ARG_BYTES;
+use base::numbers;
+use base::resp::{Args, Blob, Output, Span};
+
 use super::raise::Raised;
 use super::stack::{self, Item, Walk};
-use crate::base::limits::BIG_ARG_BYTES;
-use crate::base::numbers;
-use crate::resp::{Args, Blob, Output, Span};
 
 /// The buffers of a request and its reply.
 #[derive(Debug, Default)]

@@ -63,7 +63,7 @@ impl<'a> Reader<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::scripting::stack::interpreter::Interpreter;
+    use crate::stack::interpreter::Interpreter;
 
     #[test]
     fn assignments_to_globals_are_found_at_any_depth() {

@@ -2,11 +2,11 @@
 //! is limited in both directions. Memory is allocated only for data that exists, not for lengths
 //! that the input claims.
 
+use base::limits::{CMSGPACK_DEPTH_MAX, CMSGPACK_UNPACK_DEPTH_MAX};
 use mlua::{Lua, Table};
 
 use super::raise::Raised;
 use super::stack::{self, Args, Item, Results, TableView, Walk};
-use crate::base::limits::{CMSGPACK_DEPTH_MAX, CMSGPACK_UNPACK_DEPTH_MAX};
 
 pub(super) fn library(lua: &Lua) -> mlua::Result<Table> {
     let table = lua.create_table()?;

@@ -6,17 +6,17 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
+use base::resp::ReplyLimits;
 use mlua::{Function, Table, Value};
 use slab::Slab;
+use storage::data::hashtable::{Entry, Map};
 
 use super::digest::{self, Name};
 use super::header::{self, ScriptFlags};
 use super::stack::interpreter::{Interpreter, SANDBOX_NAME, SCRIPT_NAME};
 use super::stack::{KEPT, guards};
 use super::{api, bit, cjson, cmsgpack, math, structs};
-use crate::base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
-use crate::data::hashtable::{Entry, Map};
-use crate::resp::ReplyLimits;
 
 /// The purpose of a Lua state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

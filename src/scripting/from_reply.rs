@@ -1,9 +1,10 @@
 //! Converts replies of commands to Lua values (Redis: redisProtocolToLuaType). The replies come
 //! from our own `resp::Reply`, so their format is not checked. Unknown types become nil.
 
+use base::numbers;
+use base::resp::Output;
+
 use super::stack::Results;
-use crate::base::numbers;
-use crate::resp::Output;
 
 /// Converts a reply to a Lua value and pushes this value. A reply with long strings has several
 /// chunks.

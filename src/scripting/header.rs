@@ -1,9 +1,8 @@
 //! The first line of scripts and libraries, `#!lua name=… flags=…`: the engine, the name and the
 //! flags.
 
+use base::text::split_args;
 use bitflags::bitflags;
-
-use crate::base::text::split_args;
 
 bitflags! {
     /// The flags that a script declares.

@@ -1,9 +1,10 @@
 //! The interface between a running script and the node. While a script runs, the node is available
 //! as a `Host`. The functions that scripts call get the host here, and must not keep it.
 
+use base::resp::{Args, Output, Protocol};
+use storage::log::Targets;
+
 use super::debugger::Console;
-use crate::log::Targets;
-use crate::resp::{Args, Output, Protocol};
 
 /// The result of `Host::tick`: whether the running script may continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,7 +8,11 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use base::io::clock;
+use base::limits::LIBRARY_LOAD_MS;
+use base::resp::{self, Output, Protocol, Reply, ReplyLimits};
 use mlua::{Table, Value, WeakLua};
+use storage::log::Targets;
 
 use super::header::{self, ScriptFlags};
 use super::host::{self, Host, Refusal, Tick};
@@ -17,10 +21,6 @@ use super::run::{Finished, ScriptArgs};
 use super::stack::interpreter::Callee;
 use super::stack::{self, Args, FunctionView, Item, KEPT, TableView, Walk};
 use super::{Engine, api};
-use crate::base::limits::LIBRARY_LOAD_MS;
-use crate::io::clock;
-use crate::log::Targets;
-use crate::resp::{self, Output, Protocol, Reply, ReplyLimits};
 
 #[derive(Clone, Debug)]
 pub struct Function {

@@ -6,9 +6,10 @@
 use std::ffi::CStr;
 use std::ops::Range;
 
+use base::limits::SCRIPT_PATTERN_DEPTH_MAX;
+use base::text::until_nul;
+
 use super::stack::hook::{Killed, Watch};
-use crate::base::limits::SCRIPT_PATTERN_DEPTH_MAX;
-use crate::base::text::until_nul;
 
 /// Most captures of a pattern (Lua: LUA_MAXCAPTURES).
 pub(super) const CAPTURES_MAX: usize = 32;

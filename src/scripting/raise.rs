@@ -1,7 +1,7 @@
 //! Errors that library functions raise in scripts. Redis's own functions raise a table with the
 //! field `err`. All other functions raise a string. `stack` converts the errors to Lua values.
 
-use crate::base::numbers;
+use base::numbers;
 
 /// This field of an error table marks the error as already counted in INFO errorstats.
 pub(super) const COUNTED: &str = "ignore_error_stats_update";

@@ -1,12 +1,13 @@
 //! Runs compiled scripts and functions.
 
+use base::resp::{Args, Protocol, Reply};
+
 use super::Engine;
 use super::host::{self, Host, with_host};
 use super::raise::{COUNTED, Kind, NO_MEMORY, Raised};
 use super::stack::interpreter::Callee;
 use super::stack::{Item, Results, Walk};
 use super::to_reply::{ReturnedError, write_reply};
-use crate::resp::{Args, Protocol, Reply};
 
 /// The result of a script: the errors in its reply, or the error that ended it. After a failure,
 /// the reply may be incomplete and must be dropped.

@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
+use base::io::clock::CycleClock;
+use base::resp::{OwnedArgs, Reply, ReplyLimits};
 use send_wrapper::SendWrapper;
 
 use super::digest::Name;
 use super::libraries::Libraries;
 use super::{Engine, Kind, Script, ScriptFlags, Version};
-use crate::io::clock::CycleClock;
-use crate::resp::{OwnedArgs, Reply, ReplyLimits};
 
 #[derive(Debug)]
 pub struct RunningScript {

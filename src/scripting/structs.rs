@@ -2,11 +2,11 @@
 //! describes the struct. Integers have up to 32 bytes, but Lua's numbers are exact only up to 53
 //! bits.
 
+use base::text::until_nul;
 use mlua::{Lua, Table};
 
 use super::raise::Raised;
 use super::stack::{self, Args, Results};
-use crate::base::text::until_nul;
 
 const INTEGER_BYTES_MAX: usize = 32;
 /// The alignment for `!` without a number.

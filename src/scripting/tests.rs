@@ -1,12 +1,12 @@
 //! Tests of scripts without a node: the sandbox, the conversion of values in both directions, and
 //! the libraries with any input.
 
+use base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
+use base::resp::{Args, Output, OwnedArgs, Protocol, Reply};
 use proptest::prelude::*;
+use storage::log::Targets;
 
 use super::*;
-use crate::base::limits::{EVALUATED_SCRIPTS_BYTES_MAX, EVALUATED_SCRIPTS_MAX};
-use crate::log::Targets;
-use crate::resp::{Args, Output, OwnedArgs, Protocol, Reply};
 
 const VERSION: Version = Version([7, 2, 6]);
 
@@ -379,9 +379,10 @@ fn a_killed_script_cannot_catch_the_error() {
 mod memory {
     use std::sync::Arc;
 
+    use base::alloc;
+    use base::resp::ReplyLimits;
+
     use super::*;
-    use crate::base::alloc;
-    use crate::resp::ReplyLimits;
 
     const LIMIT: usize = 8 << 20;
 

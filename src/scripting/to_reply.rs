@@ -2,10 +2,11 @@
 //! a huge reply, because it can contain itself or the same table many times. So the limits of time
 //! and memory still apply.
 
+use base::limits::SCRIPT_REPLY_DEPTH_MAX;
+use base::resp::{Deferred, Protocol, Reply};
+
 use super::raise::{COUNTED, NO_MEMORY, Raised};
 use super::stack::{Item, TableView, Walk};
-use crate::base::limits::SCRIPT_REPLY_DEPTH_MAX;
-use crate::resp::{Deferred, Protocol, Reply};
 
 const TOO_DEEP: &str = "reached lua stack limit";
 

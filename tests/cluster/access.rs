@@ -3,12 +3,11 @@
 use std::fs;
 use std::path::Path;
 
+use common::cluster::{Member, start_cluster};
+use common::program::{Program, free_port, log_in};
+use common::tls::Authority;
+use common::{configure, wait_until};
 use redis_rust::{Config, Server};
-
-use crate::common::cluster::{Member, start_cluster};
-use crate::common::program::{Program, free_port, log_in};
-use crate::common::tls::Authority;
-use crate::common::{configure, wait_until};
 
 const SEEDS: (&str, &str) = ("cluster-seeds", "127.0.0.1");
 const SECRET: (&str, &str) = ("cluster-secret", "a secret of the whole cluster");
@@ -46,7 +45,7 @@ fn no_command_leaves_only_the_bus_open() {
     fs::write(&file, "").unwrap();
     let config = Config::default().port(0).cluster(dir.path()).unwrap();
     let config = config.lines("cluster-seeds 127.0.0.1\naclfile users.acl").unwrap();
-    let node = crate::common::Node::with(config);
+    let node = common::Node::with(config);
     let mut admin = node.connect();
     fs::write(&file, "user default on >word +@all").unwrap();
     for request in [

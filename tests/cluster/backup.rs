@@ -6,15 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{fs, thread};
 
+use common::cluster::{Member, start_cluster};
+use common::program::{cli, free_port, loopback};
+use common::tls::Authority;
+use common::values::debug_node;
+use common::{Client, Node, PATIENCE, configure, field, find_field, number, wait_until};
 use harness::router::Router;
 use redis_rust::{Cluster, Config};
 use tempfile::tempdir;
-
-use crate::common::cluster::{Member, start_cluster};
-use crate::common::program::{cli, free_port, loopback};
-use crate::common::tls::Authority;
-use crate::common::values::debug_node;
-use crate::common::{Client, Node, PATIENCE, configure, field, find_field, number, wait_until};
 
 const COUNTERS: usize = 24;
 const LISTS: usize = 200;
@@ -250,7 +249,7 @@ fn snapshots_of_redis_and_valkey_survive_a_restore_and_a_backup() {
         let (dir, folder) = (tempdir().unwrap(), tempdir().unwrap());
         fs::copy(data(name), dir.path().join("dump.rdb")).unwrap();
         let directives = [("save", "3600 1"), ("enable-debug-command", "yes")];
-        let loaded = Node::with(crate::common::config_in(dir.path(), &directives));
+        let loaded = Node::with(common::config_in(dir.path(), &directives));
         let first = restored(&data(name));
         run("backup", first.address().port(), folder.path(), "").unwrap();
         assert_eq!(contents(&restored(folder.path())), contents(&loaded), "{name}");

@@ -6,8 +6,8 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
-use crate::common::{PATIENCE, wait_until};
+use common::cluster::{Member, start_cluster, wait_for_cluster};
+use common::{PATIENCE, wait_until};
 use redis_rust::Server;
 use redis_rust::testing::Rng;
 
@@ -266,7 +266,7 @@ fn killed_links_are_opened_again() {
     ]);
     let times = |member: &Member| -> Vec<(String, i64)> {
         let reply = member.connect().run("CLUSTER LINKS");
-        let link = |link: &crate::common::Reply| {
+        let link = |link: &common::Reply| {
             let fields = link.items();
             (fields[1].text(), fields[5].int())
         };

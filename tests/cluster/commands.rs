@@ -1,8 +1,8 @@
 //! Tests of the subcommands of CLUSTER over a socket: replies in both protocols, errors, and the
 //! order of checks.
 
-use crate::common::cluster::{Member, start_cluster};
-use crate::common::{Node, Reply, wait_until};
+use common::cluster::{Member, start_cluster};
+use common::{Node, Reply, wait_until};
 
 const SYNTAX: &str = "(error) ERR syntax error";
 const NOT_A_NUMBER: &str = "(error) ERR value is not an integer or out of range";
@@ -482,7 +482,7 @@ fn links_info_and_nodes() {
 fn flags_of_connections() {
     let member = Member::start(&[]);
     let mut client = member.connect();
-    let flags = |client: &mut crate::common::Client| {
+    let flags = |client: &mut common::Client| {
         let info = client.run("CLIENT INFO").text();
         info.split(' ').find_map(|word| word.strip_prefix("flags=").map(str::to_owned)).unwrap()
     };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
-use crate::common::{Client, wait_until};
+use common::cluster::{Member, start_cluster, wait_for_cluster};
+use common::{Client, wait_until};
 
 const FOUR: (&str, &str) = ("cluster-databases", "4");
 /// The slot of `foo`. Of two nodes, the second one owns it.

@@ -4,13 +4,13 @@
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
+use common::program::free_port;
+use common::tls::{self, Authority};
+use common::{Client, Reply, config_in, configure, field, wait_for, wait_until};
 use redis_rust::{Config, Handle, Server};
 use tempfile::TempDir;
 
 use crate::backup;
-use crate::common::program::free_port;
-use crate::common::tls::{self, Authority};
-use crate::common::{Client, Reply, config_in, configure, field, wait_for, wait_until};
 
 const NAME: &str = "jobs";
 const NO_CLUSTER: &str = "ERR This instance has cluster support disabled";

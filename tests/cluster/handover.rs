@@ -1,9 +1,9 @@
 //! A primary hands its slots over when it gets a signal. `src/simulator/scenarios/handover.rs`
 //! tests the rules.
 
-use crate::common::cluster::Member;
-use crate::common::program::{Program, log_in};
-use crate::common::wait_until;
+use common::cluster::Member;
+use common::program::{Program, log_in};
+use common::wait_until;
 
 #[test]
 fn sigterm_hands_the_slots_to_the_replica() {

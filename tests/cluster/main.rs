@@ -1,8 +1,5 @@
 //! Cluster nodes over sockets. `src/simulator` simulates whole clusters.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod access;
 mod backup;
 mod bus;

@@ -1,8 +1,8 @@
 //! Atomic slot migration over sockets. `src/simulator` has its failures.
 
-use crate::common::cluster::{Member, start_cluster};
-use crate::common::values::{edit_further_types, fill_further_types};
-use crate::common::{Client, wait_until};
+use common::cluster::{Member, start_cluster};
+use common::values::{edit_further_types, fill_further_types};
+use common::{Client, wait_until};
 
 /// The slot of `{foo}`. Of two nodes, the second one owns it.
 const SLOT: u16 = 12182;

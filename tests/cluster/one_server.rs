@@ -5,8 +5,8 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
-use crate::common::{Client, field, number, wait_until};
+use common::cluster::{Member, start_cluster, wait_for_cluster};
+use common::{Client, field, number, wait_until};
 
 fn pair(settings: &[(&str, &str)]) -> [Member; 2] {
     start_cluster(2, settings).try_into().ok().expect("two members")

@@ -1,8 +1,8 @@
 //! Pub/sub in a cluster: messages over the cluster bus, shard channels and their slots, and
 //! notifications when a slot moves.
 
-use crate::common::cluster::{Member, start_cluster};
-use crate::common::{Client, wait_until};
+use common::cluster::{Member, start_cluster};
+use common::{Client, wait_until};
 
 /// The slot of a channel without a hash tag.
 fn slot_of(channel: &str) -> u16 {

@@ -1,7 +1,7 @@
 //! Tests of redirects: the node that serves a command, and the errors of the other nodes.
 
-use crate::common::cluster::{Member, start_cluster};
-use crate::common::{Client, wait_until};
+use common::cluster::{Member, start_cluster};
+use common::{Client, wait_until};
 
 /// A cluster of two nodes. The first one owns the slots up to 8191.
 fn pair() -> [Member; 2] {

@@ -1,9 +1,9 @@
 //! Replicas in a cluster, over sockets: they copy their primary, redirect clients, and take over.
 //! `src/simulator/scenarios` tests the rules of failovers.
 
-use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
-use crate::common::replica::Replica;
-use crate::common::wait_until;
+use common::cluster::{Member, start_cluster, wait_for_cluster};
+use common::replica::Replica;
+use common::wait_until;
 
 /// A key of slot 0, which belongs to the first node.
 const KEY: &str = "{la2}";

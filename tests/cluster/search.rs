@@ -1,11 +1,11 @@
 //! Search over all shards. `src/simulator/searches.rs` adds failovers and partitions.
 
+use common::cluster::{Member, start_cluster, wait_for_cluster};
+use common::search::{compare_with_scan, create_indexes, dialogue, figure, write_randomly};
+use common::{Client, wait_until};
 use fastrand::Rng;
 
 use crate::backup;
-use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
-use crate::common::search::{compare_with_scan, create_indexes, dialogue, figure, write_randomly};
-use crate::common::{Client, wait_until};
 
 const SETTINGS: &[(&str, &str)] = &[("search-slice-us", "5"), ("appendonly", "yes")];
 

@@ -1,7 +1,7 @@
 //! CLUSTER SLOT-STATS, hot keys of slots, and SHUTDOWN SAFE.
 
-use crate::common::Client;
-use crate::common::cluster::start_cluster;
+use common::Client;
+use common::cluster::start_cluster;
 
 /// The slot of the key `key`.
 const SLOT: u16 = 12539;

@@ -6,8 +6,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::common::program::Program;
-use crate::common::{Client, Reply, encode, wait_until};
+use common::program::Program;
+use common::{Client, Reply, encode, wait_until};
 
 const MB: usize = 1 << 20;
 /// Allowance for buffers, tables, and freed memory that the allocator keeps.

@@ -1,7 +1,7 @@
 //! Bitmap commands over a socket: replies, errors and their order, limits, encodings, events, and
 //! how a change affects expiry and watched keys.
 
-use crate::common::{Node, Reply};
+use common::{Node, Reply};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";

@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::cluster::start_cluster;
-use crate::common::values::{assert_reply, debug_node as node, until_blocked, waiter};
-use crate::common::{Client, number, wait_until};
+use common::cluster::start_cluster;
+use common::values::{assert_reply, debug_node as node, until_blocked, waiter};
+use common::{Client, number, wait_until};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -178,7 +178,7 @@ fn every_command_that_creates_a_list_wakes_clients() {
     control.expect(&[("RPUSH src 2 1", "(integer) 2"), ("SELECT 1", "OK")]);
     control.expect(&[("RPUSH k 9", "(integer) 1"), ("SELECT 0", "OK")]);
     let dump = control.call(&["DUMP", "src"]).clone();
-    let crate::common::Reply::Bulk(dump) = dump else { panic!("no dump") };
+    let common::Reply::Bulk(dump) = dump else { panic!("no dump") };
     let head = r#"["k", "2"]"#;
     for how in ["COPY src k", "RESTORE", "RENAME tmp k", "SWAPDB 0 1", "MOVE k 0"] {
         control.run("COPY src tmp REPLACE");

@@ -1,7 +1,7 @@
 //! Bloom filters over a socket.
 
-use crate::common::values::{BLOOM_HEADER, converse, from_hex};
-use crate::common::{Node, Reply};
+use common::values::{BLOOM_HEADER, converse, from_hex};
+use common::{Node, Reply};
 
 #[test]
 fn filters_grow_or_fill_up() {

@@ -1,10 +1,10 @@
 //! What happens around a busy script. A script is all or nothing, and nothing runs inside it.
 
-use crate::common::cluster::{Member, start_cluster, wait_for_cluster};
-use crate::common::program::{Program, free_port};
-use crate::common::replica::Replica;
-use crate::common::tls::{self, Authority};
-use crate::common::{Client, Node, config_in, configure, field, wait_until};
+use common::cluster::{Member, start_cluster, wait_for_cluster};
+use common::program::{Program, free_port};
+use common::replica::Replica;
+use common::tls::{self, Authority};
+use common::{Client, Node, config_in, configure, field, wait_until};
 use redis_rust::Config;
 
 const BUSY_SOON: [&str; 4] = ["--busy-reply-threshold", "1", "--repl-diskless-sync-delay", "0"];
@@ -87,7 +87,7 @@ fn a_shutdown_that_saves_waits_for_a_script_that_has_written() {
     let dir = tempfile::tempdir().unwrap();
     let (mut program, _caller, mut replica) = busy_transfer(&dir, &["--shutdown-timeout", "0"]);
     program.signal("TERM");
-    let log = || crate::common::program::log_in(dir.path());
+    let log = || common::program::log_in(dir.path());
     wait_until("the signal has arrived", || log().contains("Received SIGTERM"));
     release(&mut program.connect());
     assert_eq!(program.end().code(), Some(0));
@@ -181,8 +181,7 @@ fn writes_before_a_script_reach_the_replicas_while_it_is_busy() {
     let (node, _dir) = node(&[]);
     let mut replica = Replica::sync(node.address());
     let mut caller = node.connect();
-    let requests =
-        [crate::common::encode(&["SET", "k", "v"]), crate::common::encode(&["EVAL", WAIT, "0"])];
+    let requests = [common::encode(&["SET", "k", "v"]), common::encode(&["EVAL", WAIT, "0"])];
     caller.send_raw(&requests.concat());
     replica.expect(&["SELECT 0", "SET k v"]);
     wait_until_busy(&mut node.connect());

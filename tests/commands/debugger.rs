@@ -1,7 +1,7 @@
 //! The debugger of scripts: its commands, what stays of a script's changes, and hostile clients.
 
-use crate::common::cluster::start_cluster;
-use crate::common::{Client, Node, field, number, wait_until};
+use common::cluster::start_cluster;
+use common::{Client, Node, field, number, wait_until};
 
 const SCRIPT: &str = "local function add(n)
   return redis.call('INCRBY', KEYS[1], n)

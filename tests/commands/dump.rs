@@ -1,6 +1,6 @@
 //! DUMP and RESTORE over a socket: payloads, options, errors and their order.
 
-use crate::common::{Client, Node, Reply};
+use common::{Client, Node, Reply};
 
 const BAD_PAYLOAD: &str = "(error) ERR DUMP payload version or checksum are wrong";
 const BUSY: &str = "(error) BUSYKEY Target key name already exists.";

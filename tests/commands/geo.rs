@@ -1,6 +1,6 @@
 //! Geospatial commands over a socket: positions, distances, searches, stored results, and errors.
 
-use crate::common::{Client, Node};
+use common::{Client, Node};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";

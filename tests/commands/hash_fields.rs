@@ -1,8 +1,8 @@
 //! Hash fields with expiry, over a socket: the commands of Redis 7.4 and 8, their effect on
 //! existing fields, and expiries in copied, moved, dumped and saved hashes.
 
-use crate::common::values::{Payload, debug_node, payloads};
-use crate::common::{Client, Node, field, wait_until};
+use common::values::{Payload, debug_node, payloads};
+use common::{Client, Node, field, wait_until};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";

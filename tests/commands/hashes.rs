@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::values::{
+use common::values::{
     Payload, changes, check_draws, check_draws_after_scan, check_payloads, check_watched,
     debug_node, payloads, scan_all,
 };
-use crate::common::{Client, Node};
+use common::{Client, Node};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -258,7 +258,7 @@ fn big_hashes_are_freed_in_the_background() {
     let usage = client.run("MEMORY USAGE h").int();
     assert!((2_000_000..3_500_000).contains(&usage), "{usage}");
     client.expect(&[("UNLINK h", "(integer) 1"), ("HLEN h", "(integer) 0")]);
-    crate::common::wait_until("the hash is freed", || {
+    common::wait_until("the hash is freed", || {
         let info = client.run("INFO memory").text();
         info.contains("lazyfree_pending_objects:0") && info.contains("lazyfreed_objects:1")
     });

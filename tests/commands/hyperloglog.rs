@@ -1,8 +1,8 @@
 //! HyperLogLogs over a socket: replies, errors, both encodings, the cached count, and damaged
 //! strings.
 
-use crate::common::values::changes;
-use crate::common::{Client, Node};
+use common::values::changes;
+use common::{Client, Node};
 
 const NOT_ONE: &str = "(error) WRONGTYPE Key is not a valid HyperLogLog string value.";
 const WRONG_TYPE: &str =

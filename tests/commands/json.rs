@@ -1,9 +1,8 @@
 //! JSON over a socket: replies in both syntaxes and protocols, errors, events, rights and formats.
 
+use common::values::{check_watched, converse};
+use common::{Node, Reply};
 use redis_rust::testing::checksum;
-
-use crate::common::values::{check_watched, converse};
-use crate::common::{Node, Reply};
 
 #[test]
 fn values_are_set_and_read() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::{Client, Node, Reply, values, wait_until};
+use common::{Client, Node, Reply, values, wait_until};
 
 #[test]
 fn finding_and_deleting_keys() {

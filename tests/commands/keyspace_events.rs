@@ -2,7 +2,7 @@
 //! (`data/keyspace-events-7.2.tsv`). Also their channels, their classes, and their position among
 //! replies.
 
-use crate::common::{Client, Node, Reply, wait_until};
+use common::{Client, Node, Reply, wait_until};
 use redis_rust::Config;
 
 /// Commands with the events that each of them publishes.

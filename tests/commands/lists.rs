@@ -1,8 +1,8 @@
 //! Lists over a socket: replies in both protocols, errors and their order, changes of encoding,
 //! events, and empty lists that are deleted.
 
-use crate::common::values::debug_node;
-use crate::common::{Client, Reply};
+use common::values::debug_node;
+use common::{Client, Reply};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";

@@ -1,8 +1,5 @@
 //! The commands, one module for each family, and the command table.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod big_values;
 mod bits;
 mod blocking;

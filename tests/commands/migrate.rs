@@ -8,9 +8,9 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::common::cluster::start_cluster;
-use crate::common::program::{free_port, loopback};
-use crate::common::{Client, Node, Reply, wait_until};
+use common::cluster::start_cluster;
+use common::program::{free_port, loopback};
+use common::{Client, Node, Reply, wait_until};
 
 /// The error of Redis if the target does not listen.
 const REFUSED: &str = "(error) IOERR error or timeout writing to target instance";

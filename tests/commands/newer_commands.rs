@@ -1,9 +1,9 @@
 //! The commands and options for strings, hashes, bits and sorted sets that come from Redis 8 and
 //! Valkey 9. `tests/random_calls/peers` compares many more calls with these servers.
 
-use crate::common::cluster::start_cluster;
-use crate::common::replica::Replica;
-use crate::common::{Node, field, wait_until};
+use common::cluster::start_cluster;
+use common::replica::Replica;
+use common::{Node, field, wait_until};
 
 /// The digest of "hello" in Redis 8.8.
 const HELLO: &str = "9555e8555c62dcfd";

@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
-use crate::common::{Client, Node, wait_until};
+use common::{Client, Node, wait_until};
 
 /// Reads the next `count` replies. Each is returned in one line.
 fn next(client: &mut Client, count: usize) -> Vec<String> {

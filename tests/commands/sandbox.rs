@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::{Client, Node, Reply, wait_until};
+use common::{Client, Node, Reply, wait_until};
 use redis_rust::Config;
 
 fn eval(client: &mut Client, text: &str) -> Reply {
@@ -272,7 +272,7 @@ fn a_slow_library_loads_from_the_append_only_file_and_from_a_snapshot() {
     let mut parts = parts.map(|entry| entry.expect("an entry").path());
     let part = parts.find(|path| path.to_string_lossy().ends_with("incr.aof")).expect("a part");
     let mut bytes = std::fs::read(&part).expect("the part");
-    bytes.extend(crate::common::encode(&["FUNCTION", "LOAD", &slow.expect("a slow library")]));
+    bytes.extend(common::encode(&["FUNCTION", "LOAD", &slow.expect("a slow library")]));
     std::fs::write(&part, bytes).expect("the part is written");
     let primary = Node::with(config().set("repl-diskless-sync-delay", "0").unwrap());
     let replica = Node::start();

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::cluster::start_cluster;
-use crate::common::{Client, Node, Reply, field, wait_until};
+use common::cluster::start_cluster;
+use common::{Client, Node, Reply, field, wait_until};
 use redis_rust::Config;
 
 /// Runs EVAL with keys and arguments.

@@ -2,12 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use common::search::{compare_with_scan, create_indexes, dialogue, figure, say, write_randomly};
+use common::{Client, Node, Reply, config_in, field, wait_for_rewrite, wait_until};
 use fastrand::Rng;
-
-use crate::common::search::{
-    compare_with_scan, create_indexes, dialogue, figure, say, write_randomly,
-};
-use crate::common::{Client, Node, Reply, config_in, field, wait_for_rewrite, wait_until};
 
 const BOOKS: &str =
     "FT.CREATE books PREFIX 1 book: SCHEMA title TEXT year NUMERIC genre TAG SORTABLE";
@@ -275,7 +272,7 @@ fn a_restart_keeps_the_graph() {
 #[test]
 fn an_index_counts_as_memory_until_its_keys_are_gone() {
     let (_node, mut client) = library(&[]);
-    let number = crate::common::number;
+    let number = common::number;
     let empty = number(&mut client, "used_memory");
     client.load_lines(5000, |n| format!("HSET book:{n} title a{n},b{n},c{n} year {n}")).unwrap();
     assert!(number(&mut client, "used_memory") > empty + 2_000_000);
@@ -354,7 +351,7 @@ fn a_search_ends_although_its_page_keeps_changing() {
 fn cursors_evict_no_keys() {
     let (_node, mut client) = library(&[("maxmemory-policy", "allkeys-lru")]);
     client.load_lines(40, |n| format!("HSET book:{n} text {}", "x".repeat(20_000))).unwrap();
-    let limit = crate::common::number(&mut client, "used_memory") + 3_000_000;
+    let limit = common::number(&mut client, "used_memory") + 3_000_000;
     client.run(&format!("CONFIG SET maxmemory {limit}"));
     let request = "FT.AGGREGATE books * LOAD 1 text SORTBY 1 @text MAX 99 WITHCURSOR COUNT 1";
     assert!((0..20).any(|_| client.run(request).is_error()));

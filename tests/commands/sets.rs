@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::values::{check_draws_after_scan, scan_all};
-use crate::common::{Client, Node, Reply};
+use common::values::{check_draws_after_scan, scan_all};
+use common::{Client, Node, Reply};
 use redis_rust::Config;
 
 const WRONG_TYPE: &str =

@@ -1,8 +1,8 @@
 //! SORT and SORT_RO over a socket: orders, patterns, limits, stored results, errors and their
 //! order.
 
-use crate::common::cluster::start_cluster;
-use crate::common::{Node, wait_until};
+use common::cluster::start_cluster;
+use common::{Node, wait_until};
 
 const SYNTAX: &str = "(error) ERR syntax error";
 const NOT_AN_INTEGER: &str = "(error) ERR value is not an integer or out of range";

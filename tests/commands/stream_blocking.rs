@@ -1,8 +1,8 @@
 //! Blocking XREAD and XREADGROUP over sockets: events that end the wait, replies, and deleted
 //! groups and keys. Also transactions that watch streams.
 
-use crate::common::Node;
-use crate::common::values::{assert_reply, until_blocked, waiter};
+use common::Node;
+use common::values::{assert_reply, until_blocked, waiter};
 
 #[test]
 fn all_readers_are_served() {

@@ -1,11 +1,9 @@
 //! The stream commands of Redis 8: deletion with regard to groups, released entries, CLAIM and
 //! idempotent XADD. Also their propagation, and their payloads.
 
-use crate::common::replica::Replica;
-use crate::common::values::{
-    assert_reply, check_payloads, debug_node, payloads, until_blocked, waiter,
-};
-use crate::common::{Client, Node, Reply, config_in, encode, wait_until};
+use common::replica::Replica;
+use common::values::{assert_reply, check_payloads, debug_node, payloads, until_blocked, waiter};
+use common::{Client, Node, Reply, config_in, encode, wait_until};
 
 /// Payloads of Redis 8.8, and of Redis 8.6 if the name says so. Their IDs lie far in the future.
 const PAYLOADS: &str = include_str!("../data/dump-streams-8.tsv");

@@ -1,7 +1,7 @@
 //! Consumer groups over a socket: reading, claiming and acknowledging. The expected replies are
 //! those of Redis 7.2.6.
 
-use crate::common::Node;
+use common::Node;
 
 #[test]
 fn groups_are_created_and_deleted() {

@@ -1,7 +1,7 @@
 //! Streams over a socket: replies in both protocols, errors and their order. The expected replies
 //! are those of Redis 7.2.6.
 
-use crate::common::Node;
+use common::Node;
 
 fn node() -> Node {
     Node::configured(&[("enable-debug-command", "yes"), ("stream-node-max-entries", "4")])

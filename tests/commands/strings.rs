@@ -1,6 +1,6 @@
 //! Strings over a socket: replies in both protocols.
 
-use crate::common::{Node, Reply, wait_until};
+use common::{Node, Reply, wait_until};
 
 #[test]
 fn set_and_its_options() {

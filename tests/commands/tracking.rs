@@ -1,7 +1,7 @@
 //! Client-side caching over sockets: invalidation messages, their order among replies, the options
 //! of CLIENT TRACKING, and the tracking table.
 
-use crate::common::{Client, Node, Reply, wait_until};
+use common::{Client, Node, Reply, wait_until};
 use redis_rust::Config;
 
 /// The invalidation message for keys.
@@ -430,7 +430,5 @@ fn prefixes_and_long_names_are_limited() {
         reader.send(&["GET", &format!("{n:02}").repeat(1 << 19)]);
         while reader.read() != Reply::Null {}
     }
-    wait_until("names are dropped", || {
-        crate::common::field(&mut cache, "tracking_total_keys") == "16"
-    });
+    wait_until("names are dropped", || common::field(&mut cache, "tracking_total_keys") == "16");
 }

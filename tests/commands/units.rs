@@ -1,8 +1,8 @@
 //! Every request runs as one unit. While the request runs, no key expires, and other clients do not
 //! see its changes, even if they are served meanwhile.
 
-use crate::common::values::debug_node;
-use crate::common::{Client, Node, wait_until};
+use common::values::debug_node;
+use common::{Client, Node, wait_until};
 use redis_rust::Config;
 
 /// Sends a script that takes longer than busy-reply-threshold, and waits until it is busy.

@@ -1,7 +1,7 @@
 //! Vector sets over a socket. The expected numbers are those of Redis 8.8.
 
-use crate::common::values::{converse, from_hex};
-use crate::common::{Node, config_in, field, wait_for_rewrite, wait_until};
+use common::values::{converse, from_hex};
+use common::{Node, config_in, field, wait_for_rewrite, wait_until};
 
 #[test]
 fn elements_are_added_found_and_removed() {

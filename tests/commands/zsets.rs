@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::values::{
+use common::values::{
     changes, check_draws, check_draws_after_scan, check_payloads, check_watched, debug_node,
     scan_all, waiter,
 };
-use crate::common::{Client, Node};
+use common::{Client, Node};
 
 const WRONG_TYPE: &str =
     "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
@@ -460,7 +460,7 @@ fn big_sets_are_freed_in_the_background() {
     let usage = client.run("MEMORY USAGE z").int();
     assert!((2_500_000..3_100_000).contains(&usage), "{usage}");
     client.expect(&[("ZREMRANGEBYRANK z 0 -1", "(integer) 50000"), ("EXISTS z", "(integer) 0")]);
-    crate::common::wait_until("the sorted set is freed", || {
+    common::wait_until("the sorted set is freed", || {
         let info = client.run("INFO memory").text();
         info.contains("lazyfree_pending_objects:0")
     });

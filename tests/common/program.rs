@@ -4,12 +4,24 @@ use std::ops::{Deref, DerefMut};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::{fs, io};
+use std::sync::LazyLock;
+use std::{env, fs, io};
 
 pub use harness::process::{Process, exchange, free_port, loopback, signal};
 
-/// The binary under test.
-pub const PATH: &str = env!("CARGO_BIN_EXE_redis-rust");
+/// Returns the path of the binary under test.
+pub fn binary() -> &'static str {
+    static PATH: LazyLock<String> = LazyLock::new(|| {
+        // Cargo sets this variable at run time since 1.94. Older versions put the binary into the
+        // parent of the directory with the test programs.
+        env::var("CARGO_BIN_EXE_redis-rust").unwrap_or_else(|_| {
+            let test_program = env::current_exe().expect("the path of the test program");
+            let profile_directory = test_program.ancestors().nth(2).expect("a target directory");
+            profile_directory.join("redis-rust").display().to_string()
+        })
+    });
+    &PATH
+}
 
 /// A process of the binary under test.
 pub struct Program(Process);
@@ -32,7 +44,7 @@ impl Program {
 
     fn start_with(file: Option<&Path>, dir: &Path, directives: &[&str]) -> Program {
         let options = [&["--logfile", "log"], directives].concat();
-        let launch = || Process::launch(Command::new(PATH).args(file), dir, &options, answers);
+        let launch = || Process::launch(Command::new(binary()).args(file), dir, &options, answers);
         // Another process may have taken the first port.
         let program = launch().or_else(|_| launch()).map(Program);
         program.unwrap_or_else(|error| panic!("{error}\n{}", log_in(dir)))
@@ -61,7 +73,7 @@ fn answers(program: &Process) -> bool {
 
 /// Runs our `redis-cli`. Returns the exit code, standard output and standard error.
 pub fn cli(port: u16, args: &[&str]) -> (i32, String, String) {
-    let mut command = Command::new(PATH);
+    let mut command = Command::new(binary());
     command.arg0("redis-cli").args(["-p", &port.to_string()]).args(args).env_clear();
     let out = command.stdin(Stdio::null()).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();

@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::common::program::{PATH, Program};
-use crate::common::{
+use common::program::{Program, binary};
+use common::{
     Client, Node, Reply, config_in, configure, encode, field, wait_for_rewrite, wait_until,
 };
 use redis_rust::{Config, Server};
@@ -150,9 +150,8 @@ fn written_changes_do_not_count_as_used_memory() {
     for _ in 0..1000 {
         client.call(&["SET", "key", &value]);
     }
-    let used = |client: &mut Client| {
-        crate::common::field(client, "used_memory").parse::<u64>().expect("bytes")
-    };
+    let used =
+        |client: &mut Client| common::field(client, "used_memory").parse::<u64>().expect("bytes");
     wait_until("the memory is free", || used(&mut client) < 5_000_000);
 }
 
@@ -456,7 +455,7 @@ fn switching_off_ends_the_rewrite_and_acknowledges_only_written_changes() {
     let bytes = fs::read(part(dir.path(), "1.incr.aof")).expect("a file");
     assert_eq!(commands(&bytes), ["SELECT 0", "INCR n"]);
     wait_for_rewrite(&mut client);
-    assert_eq!(crate::common::field(&mut client, "mem_aof_buffer"), "0");
+    assert_eq!(common::field(&mut client, "mem_aof_buffer"), "0");
 }
 
 #[test]
@@ -523,9 +522,7 @@ fn a_replica_waits_for_its_disk_unless_it_ignores_errors() {
     let (mut writer, mut client) = (primary.connect(), replica.connect());
     writer.run("CONFIG SET repl-diskless-sync-delay 0");
     client.run(&format!("REPLICAOF 127.0.0.1 {}", primary.address().port()));
-    wait_until("the link is up", || {
-        crate::common::field(&mut client, "master_link_status") == "up"
-    });
+    wait_until("the link is up", || common::field(&mut client, "master_link_status") == "up");
     wait_for_rewrite(&mut client);
     let obstacle = block_directory(dir.path(), &mut client);
     writer.expect(&[("SET a 1", "OK"), ("WAIT 1 100", "(integer) 0")]);
@@ -666,7 +663,7 @@ fn the_advice_for_a_damaged_end_on_a_full_disk_works() {
     let torn = [&set[..], b"*1\r\n$99999\r\n", &set.repeat(100)].concat();
     append(&part(dir.path(), "1.incr.aof"), &torn);
     // With this limit, no file can grow.
-    let start = ["-c", r#"ulimit -f 0 && exec "$0" "$@""#, PATH, "--port", "0", "--unixsocket"];
+    let start = ["-c", r#"ulimit -f 0 && exec "$0" "$@""#, binary(), "--port", "0", "--unixsocket"];
     let mut shell = Command::new("sh");
     shell.args(start).args(["socket", "--appendonly", "yes"]).current_dir(dir.path());
     let log = String::from_utf8(shell.output().expect("a shell").stdout).expect("text");

@@ -7,8 +7,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::common::program::PATH as PROGRAM;
-use crate::common::values::from_hex;
+use common::program::binary;
+use common::values::from_hex;
 
 /// Output of redis-check-aof of Redis 7.2.6. Columns: a name, the files in hex, the arguments, the
 /// answer to the question, the exit code, the sizes of the files afterwards, and the output. The
@@ -18,7 +18,7 @@ use crate::common::values::from_hex;
 const VECTORS: &str = include_str!("../data/check-aof-7.2.tsv");
 
 fn run(dir: &Path, args: &[&str], answer: &str) -> Output {
-    let mut child = Command::new(PROGRAM)
+    let mut child = Command::new(binary())
         .arg0("redis-check-aof")
         .args(args)
         .current_dir(dir)

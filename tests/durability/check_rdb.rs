@@ -5,8 +5,8 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Output};
 
-use crate::common::program::PATH as PROGRAM;
-use crate::common::values::from_hex;
+use common::program::binary;
+use common::values::from_hex;
 
 /// Output of redis-check-rdb of Redis 7.2.6. Columns: a name, the file in hex, the exit code, and
 /// all lines of the output except the first. Where Redis prints a line number of its source code,
@@ -14,7 +14,7 @@ use crate::common::values::from_hex;
 const VECTORS: &str = include_str!("../data/check-rdb-7.2.tsv");
 
 pub fn run(args: &[&str]) -> Output {
-    Command::new(PROGRAM).arg0("/usr/bin/redis-check-rdb").args(args).output().expect("a program")
+    Command::new(binary()).arg0("/usr/bin/redis-check-rdb").args(args).output().expect("a program")
 }
 
 fn text(bytes: &[u8]) -> String {

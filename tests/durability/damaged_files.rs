@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::program::exchange;
-use crate::common::replica::Replica;
-use crate::common::{Node, config_in, configure, encode_line, field, wait_for_rewrite, wait_until};
+use common::program::exchange;
+use common::replica::Replica;
+use common::{Node, config_in, configure, encode_line, field, wait_for_rewrite, wait_until};
 use redis_rust::{Config, Server};
 
 const SNAPSHOT: &[u8] = include_bytes!("../data/rdb/strings-7.2.rdb");

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::{Client, Node, config_in};
+use common::{Client, Node, config_in};
 use serde_json::Value;
 use tempfile::TempDir;
 

@@ -1,7 +1,7 @@
 //! Big JSON documents, Bloom filters and vector sets in files and on replicas.
 
-use crate::common::values::{edit_further_types, fill_further_types};
-use crate::common::{Node, config_in, field, wait_for_rewrite, wait_until};
+use common::values::{edit_further_types, fill_further_types};
+use common::{Node, config_in, field, wait_for_rewrite, wait_until};
 
 #[test]
 fn values_survive_restarts_and_reach_replicas() {

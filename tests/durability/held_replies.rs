@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use crate::common::replica::Replica;
-use crate::common::{Client, Node, field, wait_until};
+use common::replica::Replica;
+use common::{Client, Node, field, wait_until};
 use redis_rust::Config;
 
 /// Starts a node whose changes are safe only after the returned replica has acknowledged them.

@@ -6,8 +6,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::common::program::Program;
-use crate::common::{Client, Reply, encode_line, wait_until};
+use common::program::Program;
+use common::{Client, Reply, encode_line, wait_until};
 use redis_rust::testing::Rng;
 
 /// Write `n` uses the type `n % TYPES` and the name `n / TYPES % NAMES`.

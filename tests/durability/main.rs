@@ -1,8 +1,5 @@
 //! Snapshots, the append-only file and replication.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod aof;
 mod check_aof;
 mod check_rdb;

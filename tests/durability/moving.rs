@@ -5,10 +5,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::program::exchange;
-use crate::common::replica::Replica;
-use crate::common::values::from_hex;
-use crate::common::{Client, Node, config_in, configure, field, wait_until};
+use common::program::exchange;
+use common::replica::Replica;
+use common::values::from_hex;
+use common::{Client, Node, config_in, configure, field, wait_until};
 use redis_rust::{Config, Server};
 use tempfile::TempDir;
 

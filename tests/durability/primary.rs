@@ -3,8 +3,8 @@
 
 use std::fs;
 
-use crate::common::replica::Replica;
-use crate::common::{Client, Node, config_in, configure, field, wait_until};
+use common::replica::Replica;
+use common::{Client, Node, config_in, configure, field, wait_until};
 use redis_rust::Config;
 use tempfile::TempDir;
 
@@ -486,7 +486,7 @@ fn a_value_beyond_the_output_limit_closes_only_a_replica_that_does_not_read() {
 fn outrun(client: &mut Client, replica: &mut Replica, megabytes: usize, pace: usize) -> usize {
     let (value, mut unread) = ("x".repeat(1 << 20), 0);
     for written in 1..=megabytes {
-        assert_eq!(client.call(&["SET", "key", &value]), crate::common::Reply::ok());
+        assert_eq!(client.call(&["SET", "key", &value]), common::Reply::ok());
         unread += 1;
         if field(client, "connected_slaves") == "0" {
             break;

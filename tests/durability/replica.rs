@@ -6,10 +6,8 @@ use std::io::BufRead;
 use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
-use crate::common::program::exchange;
-use crate::common::{
-    Client, Node, config_in, configure, encode_line, wait_for_rewrite, wait_until,
-};
+use common::program::exchange;
+use common::{Client, Node, config_in, configure, encode_line, wait_for_rewrite, wait_until};
 use redis_rust::Config;
 
 const SNAPSHOT: &[u8] = include_bytes!("../data/rdb/strings-7.2.rdb");
@@ -199,8 +197,7 @@ fn commands_before_an_open_transaction_do_not_run_twice() {
     let (_node, mut client) = replica_of(&listener, Config::default());
     let mut link = Link::accept(&listener);
     link.full_sync(true);
-    let [incr, multi, exec] =
-        [&["INCR", "n"][..], &["MULTI"], &["EXEC"]].map(crate::common::encode);
+    let [incr, multi, exec] = [&["INCR", "n"][..], &["MULTI"], &["EXEC"]].map(common::encode);
     // A single write, so that the replica reads all commands together.
     let whole = [&incr[..], &multi, &incr, &exec].concat();
     link.send([&whole[..], &multi, &incr].concat());
@@ -218,7 +215,7 @@ fn commands_up_to_a_busy_script_do_not_run_twice() {
     link.full_sync(true);
     // The script ends at the error of HELLO, which is one of the few commands that run meanwhile.
     let script = "while not redis.call('INFO', 'errorstats'):find('NOPROTO') do end";
-    let batch = [&["INCR", "n"][..], &["EVAL", script, "0"]].map(crate::common::encode).concat();
+    let batch = [&["INCR", "n"][..], &["EVAL", script, "0"]].map(common::encode).concat();
     link.send(&batch);
     wait_until("the script is busy", || client.ask("PING").contains("BUSY"));
     drop(link);

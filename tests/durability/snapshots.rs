@@ -3,9 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::common::cluster::Member;
-use crate::common::program::{Program, log_in};
-use crate::common::{Client, Node, config_in, configure, encode_line, field, wait_until};
+use common::cluster::Member;
+use common::program::{Program, log_in};
+use common::{Client, Node, config_in, configure, encode_line, field, wait_until};
 use redis_rust::{Config, Server};
 use tempfile::TempDir;
 
@@ -564,7 +564,7 @@ fn the_threads_of_snapshots_leave_no_memory_behind() {
     client.run("CONFIG SET latency-tracking no slowlog-log-slower-than -1");
     let mut used_after = |saves: usize| {
         (0..saves).for_each(|_| assert_eq!(client.ask("SAVE"), "OK"));
-        crate::common::field(&mut client, "used_memory").parse::<i64>().unwrap()
+        common::field(&mut client, "used_memory").parse::<i64>().unwrap()
     };
     let (_, before, after) = (used_after(5), used_after(5), used_after(200));
     assert!(after - before < 30_000, "{before} bytes have grown to {after}");

@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::common::{Client, Reply, encode};
+use common::{Client, Reply, encode};
+
 use crate::generator::{Call, now_ms, words};
 use crate::peers::vector_sets::stable_info;
 

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use common::values::{BLOOM_HEADER, from_hex};
 use redis_rust::testing::{Argument, ArgumentType, Command, Flags, Rng, arguments_of, checksum};
 
-use crate::common::values::{BLOOM_HEADER, from_hex};
 use crate::values::{self, KINDS, Kind};
 
 /// The name of a command and its arguments.

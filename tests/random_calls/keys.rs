@@ -4,10 +4,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use common::Node;
 use redis_rust::Config;
 use redis_rust::testing::{Command, DetachedNode};
 
-use crate::common::Node;
 use crate::generator::{Generator, refill, show};
 
 /// The number of calls of a command without keys. Such a command has fewer ways to fail.

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::mem::discriminant;
 
+use common::Reply;
 use redis_rust::testing::{Command, Group};
 
-use crate::common::Reply;
 use crate::generator::Call;
 use crate::peers::Peer;
 use crate::peers::vector_sets::{leaves, rank_alike, shape, stable_info};

@@ -9,9 +9,6 @@
 //! FUZZ_SEEDS=100 FUZZ_ROUNDS=50 cargo test --test random_calls
 //! ```
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod contents;
 mod generator;
 #[cfg(debug_assertions)] // Other builds do not check the keys.

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
+use common::values::changes;
+use common::{Client, Node, Reply, config_in, configure, wait_until};
 use redis_rust::testing::{Command, Flags, Group};
 use tempfile::TempDir;
 
-use crate::common::values::changes;
-use crate::common::{Client, Node, Reply, config_in, configure, wait_until};
 use crate::contents::{Contents, DATABASES, bytes, pipeline};
 use crate::generator::{Call, Generator, library, refill, show, words};
 use crate::values::KINDS;

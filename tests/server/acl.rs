@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use crate::common::program::{Program, log_in as server_log};
-use crate::common::{Client, Node, Reply, wait_until};
+use common::program::{Program, log_in as server_log};
+use common::{Client, Node, Reply, wait_until};
 use proptest::prelude::*;
 use proptest::sample::select;
 use redis_rust::testing::repr;

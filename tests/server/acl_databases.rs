@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::common::{Client, Node, field, wait_until};
+use common::{Client, Node, field, wait_until};
 
 const DENIED: &str = "(error) NOPERM No permissions to access database";
 

@@ -3,9 +3,9 @@
 
 use std::fs;
 
-use crate::common::program::free_port;
-use crate::common::tls::{Authority, ask};
-use crate::common::{Client, Node};
+use common::program::free_port;
+use common::tls::{Authority, ask};
+use common::{Client, Node};
 use pkcs8::der::asn1::{AnyRef, BitStringRef};
 use pkcs8::der::pem::{self, LineEnding};
 use pkcs8::der::{Decode, Encode};

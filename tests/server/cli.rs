@@ -4,9 +4,9 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-use crate::common::Node;
-use crate::common::program::{cli, free_port};
-use crate::common::tls::Authority;
+use common::Node;
+use common::program::{cli, free_port};
+use common::tls::Authority;
 
 #[test]
 fn ping_is_a_health_check() {

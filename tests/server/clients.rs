@@ -1,6 +1,6 @@
 //! The filters of CLIENT LIST and CLIENT KILL, REDIRECT, and the source of an import.
 
-use crate::common::{Client, Node, field, wait_until};
+use common::{Client, Node, field, wait_until};
 
 /// Returns the names of the clients that pass a filter.
 fn listed(client: &mut Client, filter: &str) -> String {

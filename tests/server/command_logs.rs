@@ -1,6 +1,6 @@
 //! COMMANDLOG and HOTKEYS. `redis-tests/suite/slowlog.tcl` covers the log of slow commands.
 
-use crate::common::{Client, Node, Reply, encode, wait_until};
+use common::{Client, Node, Reply, encode, wait_until};
 
 /// Returns the figure and the arguments of each entry.
 fn entries(client: &mut Client, log: &str) -> Vec<(i64, String)> {

@@ -1,7 +1,7 @@
 //! INFO, SLOWLOG, LATENCY, MEMORY, DEBUG and similar commands, over sockets.
 
-use crate::common::values::debug_node;
-use crate::common::{Client, Node, Reply, field, wait_until};
+use common::values::debug_node;
+use common::{Client, Node, Reply, field, wait_until};
 
 /// The names in a map reply, in either protocol.
 fn names(reply: &Reply) -> Vec<String> {

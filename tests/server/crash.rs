@@ -3,7 +3,7 @@
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use crate::common::program::{Program, log_in};
+use common::program::{Program, log_in};
 use tempfile::TempDir;
 
 const SIGABRT: i32 = 6;

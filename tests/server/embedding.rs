@@ -3,8 +3,8 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::common::replica::Replica;
-use crate::common::{Client, Node, wait_until};
+use common::replica::Replica;
+use common::{Client, Node, wait_until};
 use redis_rust::{Cluster, Config, Handle, Server};
 
 #[test]

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use crate::common::cluster::{Member, start_cluster};
-use crate::common::program::{Program, free_port};
-use crate::common::tls::Authority;
-use crate::common::{Client, PATIENCE, Reply, configure, poll, wait_until};
+use common::cluster::{Member, start_cluster};
+use common::program::{Program, free_port};
+use common::tls::Authority;
+use common::{Client, PATIENCE, Reply, configure, poll, wait_until};
 use redis_rust::{Config, Handle, Server};
 
 /// The metrics that the Grafana dashboard 763 asks for, in both of its current versions.
@@ -134,7 +134,7 @@ fn both_formats_are_valid() {
     for code in ["\\255", "\\254", "\\\\xff"] {
         let script = format!("return redis.error_reply('{code} x')");
         let mut stream = TcpStream::connect(node.addresses()[0]).unwrap();
-        stream.write_all(&crate::common::encode(&["EVAL", &script, "0"])).unwrap();
+        stream.write_all(&common::encode(&["EVAL", &script, "0"])).unwrap();
         stream.read_exact(&mut [0]).unwrap();
     }
     client(&node).call(&["CONFIG", "SET", "latency-tracking-info-percentiles", "50 99 50"]);

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 
-use crate::common::{Client, Node, encode, field, number, wait_until};
+use common::{Client, Node, encode, field, number, wait_until};
 use redis_rust::Config;
 
 #[test]

@@ -2,8 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use crate::common::program::{PATH, Program, free_port, log_in};
-use crate::common::wait_for;
+use common::program::{Program, binary, free_port, log_in};
+use common::wait_for;
 
 const MESSAGE: &str = "a \"b\"\nc\\";
 
@@ -46,7 +46,7 @@ fn a_message_of_logfmt_stays_inside_its_quotes() {
 
 #[test]
 fn iso_times_name_their_zone() {
-    let mut command = Command::new(PATH);
+    let mut command = Command::new(binary());
     command.args(["--log-timestamp-format", "iso8601", "--port", "0"]).env("TZ", "NST3:30");
     let out = String::from_utf8(command.stdin(Stdio::null()).output().unwrap().stdout).unwrap();
     let time = out.split(' ').nth(1).unwrap();
@@ -92,7 +92,7 @@ fn the_key_of_a_damaged_snapshot_is_hidden_on_request() {
     for file in [&twice[..], bad_length] {
         std::fs::write(dir.path().join("dump.rdb"), file).unwrap();
         for (hides, is_shown) in [("no", true), ("yes", false)] {
-            let mut command = Command::new(PATH);
+            let mut command = Command::new(binary());
             command.args(["--port", &free_port().to_string(), "--hide-user-data-from-log", hides]);
             let out = command.current_dir(dir.path()).output().unwrap();
             let log = String::from_utf8_lossy(&out.stdout);

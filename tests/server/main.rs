@@ -1,8 +1,5 @@
 //! The node as a server: the program, its configuration, connections, users, TLS and HTTP.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod acl;
 mod acl_databases;
 mod certificates;

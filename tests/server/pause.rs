@@ -1,7 +1,7 @@
 //! CLIENT PAUSE together with messages, client-side caching, expiry and MONITOR.
 
-use crate::common::values::debug_node;
-use crate::common::{Client, Node, wait_until};
+use common::values::debug_node;
+use common::{Client, Node, wait_until};
 
 fn blocked(client: &mut Client) -> usize {
     client.run("CLIENT LIST").text().matches(" flags=b ").count()

@@ -1,7 +1,7 @@
 //! The tables that clients can fill grow in small steps, and their memory returns.
 
-use crate::common::program::Program;
-use crate::common::{number, wait_until};
+use common::program::Program;
+use common::{number, wait_until};
 
 /// A standard hash table doubles at 7,168 entries.
 const STEPS: usize = 30;

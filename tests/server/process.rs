@@ -7,8 +7,8 @@ use std::os::unix::net::{UnixDatagram, UnixStream};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::common::program::{self, PATH as PROGRAM, Program};
-use crate::common::{PATIENCE, field, wait_until};
+use common::program::{self, Program, binary};
+use common::{PATIENCE, field, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 fn proc_file(process: impl std::fmt::Display, name: &str) -> String {
@@ -39,7 +39,7 @@ fn systemd_is_notified_of_start_and_stop() {
     let path = dir.path().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
     systemd.set_read_timeout(Some(PATIENCE)).unwrap();
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(binary());
     command
         .args(["--port", "0", "--unixsocket", "socket", "--supervised", "auto", "--dir"])
         .arg(dir.path())
@@ -70,7 +70,7 @@ fn the_title_hides_passwords() {
     let dir = tempfile::tempdir().unwrap();
     let program = Program::start(dir.path(), &["--masterauth", "secret"]);
     let title = || proc_file(program.id(), "cmdline").trim_end_matches('\0').to_owned();
-    assert!(title().starts_with(&format!("{PROGRAM} 127.0.0.1:")), "{}", title());
+    assert!(title().starts_with(&format!("{} 127.0.0.1:", binary())), "{}", title());
     let long = "x".repeat(300);
     for (template, shown) in [("{server-mode} short", "short"), (&long, &long), ("a {{b}", "a {b}")]
     {

@@ -8,11 +8,11 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::common::program::{self, PATH as PROGRAM, Program, exchange, free_port};
-use crate::common::{Client, encode, number, wait_for, wait_until};
+use common::program::{self, Program, binary, exchange, free_port};
+use common::{Client, encode, number, wait_for, wait_until};
 
 fn output(args: &[&str]) -> Output {
-    Command::new(PROGRAM).args(args).stdin(Stdio::null()).output().unwrap()
+    Command::new(binary()).args(args).stdin(Stdio::null()).output().unwrap()
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -21,7 +21,7 @@ fn text(bytes: &[u8]) -> String {
 
 /// Starts the program with exactly these arguments, which must make it listen on `port`.
 fn start(args: &[&str], stdin: &str, port: u16) -> Program {
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(binary());
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut program = Program::spawn(&mut command, port).unwrap();
     program.child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
@@ -97,7 +97,7 @@ fn invalid_options() {
         assert!(text(&out.stdout).contains(words), "{args:?}: {out:?}");
         assert_eq!(out.status.code(), Some(1), "{args:?}");
     }
-    let out = Command::new(PROGRAM).arg0("redis-sentinel").output().unwrap();
+    let out = Command::new(binary()).arg0("redis-sentinel").output().unwrap();
     assert!(text(&out.stderr).contains("not supported"), "{out:?}");
     assert_eq!(out.status.code(), Some(1));
 }

@@ -1,7 +1,7 @@
 //! The state of a connection: its handshake, its transaction, and what ends it.
 
-use crate::common::Node;
-use crate::common::program::exchange;
+use common::Node;
+use common::program::exchange;
 
 #[test]
 fn errors_have_the_texts_of_redis() {

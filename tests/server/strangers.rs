@@ -4,9 +4,9 @@
 use std::io::{ErrorKind, Write};
 use std::net::{SocketAddr, TcpStream};
 
-use crate::common::program::free_port;
-use crate::common::tls::{Authority, ask};
-use crate::common::{Client, Node, configure, encode, number, wait_until};
+use common::program::free_port;
+use common::tls::{Authority, ask};
+use common::{Client, Node, configure, encode, number, wait_until};
 use redis_rust::Config;
 
 const BUDGET_BYTES: u64 = 4 << 20;

@@ -6,10 +6,10 @@ use std::net::Shutdown;
 use std::path::Path;
 use std::thread;
 
-use crate::common::cluster::{Member, wait_for_cluster};
-use crate::common::program::{Program, free_port, log_in};
-use crate::common::tls::{Authority, TlsStream, answers, ask, connect_plain};
-use crate::common::{Node, number, wait_until};
+use common::cluster::{Member, wait_for_cluster};
+use common::program::{Program, free_port, log_in};
+use common::tls::{Authority, TlsStream, answers, ask, connect_plain};
+use common::{Node, number, wait_until};
 use proptest::prelude::*;
 use redis_rust::Config;
 use rustls::HandshakeKind;
@@ -63,14 +63,14 @@ fn a_handshake_uses_the_slow_group_only_if_it_must() {
     ] {
         let config = node.authority.client_with_groups(Some("client"), groups);
         for resumes in [false, true] {
-            let mut stream = crate::common::tls::connect(config.clone(), node.port);
+            let mut stream = common::tls::connect(config.clone(), node.port);
             assert!(answers(&mut stream));
             let group = stream.conn.negotiated_key_exchange_group().expect("a group");
             let has_resumed = stream.conn.handshake_kind() == Some(HandshakeKind::Resumed);
             assert_eq!((group.name(), has_resumed), (chosen.name(), resumes));
         }
         let anonymous = node.authority.client_with_groups(None, groups);
-        assert!(!answers(&mut crate::common::tls::connect(anonymous, node.port)));
+        assert!(!answers(&mut common::tls::connect(anonymous, node.port)));
     }
 }
 
@@ -81,10 +81,10 @@ fn clients_need_a_certificate_as_configured() {
     assert!(node.admits(Some("client")) && !node.admits(None));
     let mut foreign = node.authority.client(None);
     foreign.client_auth_cert_resolver = other.client(Some("client")).client_auth_cert_resolver;
-    assert!(!answers(&mut crate::common::tls::connect(foreign.clone(), node.port)));
+    assert!(!answers(&mut common::tls::connect(foreign.clone(), node.port)));
     assert_eq!(node.set("tls-auth-clients", "optional"), "OK");
     assert!(node.admits(Some("client")) && node.admits(None));
-    assert!(!answers(&mut crate::common::tls::connect(foreign, node.port)));
+    assert!(!answers(&mut common::tls::connect(foreign, node.port)));
     assert_eq!(node.set("tls-auth-clients", "no"), "OK");
     assert!(node.admits(None));
     let mut plain = connect_plain(node.port);
@@ -99,7 +99,7 @@ fn a_self_signed_certificate_can_be_trusted_itself() {
     assert_eq!(node.set("tls-ca-cert-file", &other.path("client.crt")), "OK");
     let mut client = node.authority.client(None);
     client.client_auth_cert_resolver = other.client(Some("client")).client_auth_cert_resolver;
-    assert!(answers(&mut crate::common::tls::connect(client, node.port)));
+    assert!(answers(&mut common::tls::connect(client, node.port)));
     assert!(!node.admits(Some("client")));
 }
 
@@ -324,9 +324,9 @@ fn the_bus_needs_a_certificate_even_if_clients_do_not() {
     let tls = ["--tls-cluster", "yes", "--tls-auth-clients", "no"];
     let (_node, port) = start_program(dir.path(), &authority, &[cluster, tls].concat());
     let stranger = authority.client(None);
-    assert!(answers(&mut crate::common::tls::connect(stranger.clone(), port)));
+    assert!(answers(&mut common::tls::connect(stranger.clone(), port)));
     // The stranger tries to resume its session of the client port.
-    let _ = ask(&mut crate::common::tls::connect(stranger, bus_port), "no packet of the bus", "-");
+    let _ = ask(&mut common::tls::connect(stranger, bus_port), "no packet of the bus", "-");
     wait_for_failure(dir.path(), "a cluster node", "no certificates");
 }
 
@@ -356,7 +356,7 @@ fn a_certificate_names_its_user() {
 #[test]
 fn nodes_with_a_secret_accept_only_each_other() {
     let secret = ("cluster-secret", "a secret of the whole cluster");
-    let members = crate::common::cluster::start_cluster(2, &[secret]);
+    let members = common::cluster::start_cluster(2, &[secret]);
     let strangers =
         [Member::start(&[]), Member::start(&[("cluster-secret", "a secret of another cluster")])];
     for stranger in &strangers {
@@ -378,8 +378,7 @@ fn nodes_with_a_secret_accept_only_each_other() {
 
 #[test]
 fn a_new_secret_ends_the_links_of_the_old_one() {
-    let members =
-        crate::common::cluster::start_cluster(2, &[("cluster-secret", "the-old-secret-of-all")]);
+    let members = common::cluster::start_cluster(2, &[("cluster-secret", "the-old-secret-of-all")]);
     let change = |member: &Member| {
         member.connect().expect(&[("CONFIG SET cluster-secret the-new-secret-of-all", "OK")]);
     };

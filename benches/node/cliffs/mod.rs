@@ -12,9 +12,8 @@ mod report;
 mod template;
 
 use bench::{Core, Options, Result, Subcommand};
-use nix::sys::resource::{Resource, getrlimit, setrlimit};
-
 use fixture::Fixture;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use plan::{Data, Load, Plan, Setting};
 use report::{Case, Report};
 

@@ -4,17 +4,18 @@
 
 use std::sync::LazyLock;
 
-use crate::clients::client::ClientFlags;
-use crate::clients::{Client, ClientId};
-use crate::commands::FAMILIES;
-use crate::config::Config;
-use crate::core::{Core, Now, Task};
-use crate::dispatch::blocked::{End, serve_ready_keys, time_out, unblock};
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, Table, execute};
-use crate::keyspace::waiting::WaitFor;
-use crate::resp::{Error, OwnedArgs, cursor};
-use crate::value::ValueRef;
+use base::resp::{Error, OwnedArgs, cursor};
+use node::clients::client::ClientFlags;
+use node::clients::{Client, ClientId};
+use node::config::Config;
+use node::core::{Core, Now, Task};
+use node::dispatch::blocked::{End, serve_ready_keys, time_out, unblock};
+use node::dispatch::declare::*;
+use node::dispatch::{Context, Table, execute};
+use storage::keyspace::waiting::WaitFor;
+use storage::value::ValueRef;
+
+use crate::FAMILIES;
 
 const START_MS: u64 = 1_000_000;
 

@@ -3,14 +3,15 @@
 
 use std::collections::BTreeSet;
 
+use base::numbers::parse_i64;
+use base::resp::{Cursor, Error};
+use node::acl::UserId;
+use node::clients::client::{Client, ClientFlags, ClientId};
+use node::config::OutputClass;
+use node::core::Core;
+use node::dispatch::Context;
+
 use super::parse_switch;
-use crate::acl::UserId;
-use crate::base::numbers::parse_i64;
-use crate::clients::client::{Client, ClientFlags, ClientId};
-use crate::config::OutputClass;
-use crate::core::Core;
-use crate::dispatch::Context;
-use crate::resp::{Cursor, Error};
 
 /// The letters that FLAGS accepts. No client of this server has `u`, `i` or `E`.
 const FLAG_LETTERS: &[u8] = b"OSMPxbtRBdcuAUreTIiEN";

@@ -1,15 +1,16 @@
 //! Subcommands of CLUSTER that change slots, nodes or epochs. They only parse arguments.
 //! `cluster::admin` checks and applies the changes.
 
+use base::resp::cursor::parse_i64;
+use base::resp::{Args, Error};
+use base::slots::Slot;
+use cluster::{AdminError, FailoverKind, HandshakeError, ResetKind, SlotChange};
+use node::clients::client::{Awaited, Deadline};
+use node::core::Task;
+use node::core::cluster_settings::BUS_PORT_OFFSET;
+use node::dispatch::Context;
+
 use super::{FIRST, apply, change, refused, wrong_shape};
-use crate::clients::client::{Awaited, Deadline};
-use crate::cluster::{AdminError, FailoverKind, HandshakeError, ResetKind, SlotChange};
-use crate::core::Task;
-use crate::core::cluster_settings::BUS_PORT_OFFSET;
-use crate::dispatch::Context;
-use crate::keyspace::Slot;
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Args, Error};
 
 /// How long CLUSTER SETSLOT waits for the replicas without TIMEOUT, as in Valkey.
 const SETSLOT_TIMEOUT_MS: u64 = 2000;

@@ -1,14 +1,15 @@
 //! CLUSTER BALANCE, CLUSTER LEAVE and CLUSTER AUTOPILOT. A command that needs a view of the whole
 //! cluster waits for the reports of all nodes, and then runs again.
 
+use base::resp::{Error, Reply};
+use base::text::error_text;
+use cluster::autopilot::{self, Autopilot, Picture, TopKeys, VIEW_PATIENCE_MS};
+use cluster::planner::{self, Action, LostShards, Step};
+use cluster::{Cluster, Env};
+use node::clients::client::{Awaited, Deadline};
+use node::dispatch::Context;
+
 use super::{FIRST, cluster};
-use crate::autopilot::{self, Autopilot, Picture, TopKeys, VIEW_PATIENCE_MS};
-use crate::base::text::error_text;
-use crate::clients::client::{Awaited, Deadline};
-use crate::cluster::{Cluster, Env};
-use crate::dispatch::Context;
-use crate::planner::{self, Action, LostShards, Step};
-use crate::resp::{Error, Reply};
 
 /// CLUSTER BALANCE [DRYRUN]
 pub fn cluster_balance(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -32,7 +33,7 @@ pub fn cluster_balance(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 fn reply_move(reply: &mut Reply, picture: &Picture, Step { node, action, reason }: &Step) {
     let Action::Migrate { target, slots } = action else { unreachable!("a balance only moves") };
-    let ranges = slots.iter().copied().collect::<crate::keyspace::SlotSet>().to_string();
+    let ranges = slots.iter().copied().collect::<base::slots::SlotSet>().to_string();
     reply.map(5);
     for (name, text) in [
         ("source", picture.ids[*node].as_str()),

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use base::resp::{Error, Reply};
+use cluster::{Cluster, EndpointType, Link, Node, NodeFlags, NodeIndex, ShardId, Viewer};
+use node::dispatch::Context;
+
 use super::{parts, viewer};
-use crate::cluster::{Cluster, EndpointType, Link, Node, NodeFlags, NodeIndex, ShardId, Viewer};
-use crate::dispatch::Context;
-use crate::resp::{Error, Reply};
 
 pub fn cluster_slots(ctx: &mut Context<'_>) -> Result<(), Error> {
     let viewer = viewer(ctx.client);

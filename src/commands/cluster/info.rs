@@ -1,9 +1,10 @@
 //! CLUSTER INFO and CLUSTER COUNT-FAILURE-REPORTS.
 
+use base::resp::Error;
+use node::core::info::cluster_fields;
+use node::dispatch::Context;
+
 use super::{FIRST, cluster, cluster_mut, refused};
-use crate::core::info::cluster_fields;
-use crate::dispatch::Context;
-use crate::resp::Error;
 
 pub fn cluster_info(ctx: &mut Context<'_>) -> Result<(), Error> {
     let fields = cluster_fields(ctx.core, cluster(ctx)?);

@@ -1,13 +1,15 @@
 //! The keys of slots: CLUSTER KEYSLOT, COUNTKEYSINSLOT, GETKEYSINSLOT and FLUSHSLOT, and TRIMSLOTS.
 //! Counting and listing see the selected database. Removing affects all databases.
 
+use base::resp::Error;
+use base::resp::cursor::parse_i64;
+use base::slots::Slot;
+use cluster::KeyState;
+use node::dispatch::Context;
+use storage::keyspace::Free;
+
 use super::{FIRST, cluster, parse_ranges, parse_slot, refused, wrong_shape};
-use crate::cluster::KeyState;
-use crate::commands::server::parse_flush;
-use crate::dispatch::Context;
-use crate::keyspace::{Free, Slot};
-use crate::resp::Error;
-use crate::resp::cursor::parse_i64;
+use crate::server::parse_flush;
 
 /// CLUSTER KEYSLOT key
 pub fn cluster_keyslot(ctx: &mut Context<'_>) -> Result<(), Error> {
@@ -62,7 +64,7 @@ pub fn cluster_flushslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     }
     let slot = parse_slot(ctx.args.at(FIRST)).map_err(refused)?;
     let free = parse_flush(ctx, FIRST + 1)?;
-    if crate::commands::server::waits_for_take(ctx, Some(slot))? {
+    if crate::server::waits_for_take(ctx, Some(slot))? {
         return Ok(());
     }
     ctx.core.keyspace.notify_slot_deletion(slot);

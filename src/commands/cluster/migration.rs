@@ -2,17 +2,18 @@
 //! CANCELSLOTMIGRATIONS of Valkey 9, and CLUSTER MIGRATION of Redis 8.4. Each has the errors of its
 //! program. CLUSTER SYNCSLOTS is what the nodes say to each other.
 
+use base::io::clock::Now;
+use base::resp::cursor::parse_i64;
+use base::resp::{Cursor, Error, Reply};
+use base::slots::Slot;
+use base::text::error_text;
+use cluster::{Cluster, Import, MigrationId, NodeId, NodeIndex, SlotSet, slots_of_ranges};
+use node::clients::client::{Blocked, ClientFlags};
+use node::core::Core;
+use node::dispatch::Context;
+use node::migration::slots::{Facts, Job, Operation, Outcome, check_start};
+
 use super::{FIRST, cluster, cluster_mut, parse_ranges, parse_slot, refused};
-use crate::base::text::error_text;
-use crate::clients::client::{Blocked, ClientFlags};
-use crate::cluster::{Cluster, Import, MigrationId, NodeId, NodeIndex, SlotSet, slots_of_ranges};
-use crate::core::Core;
-use crate::dispatch::Context;
-use crate::io::clock::Now;
-use crate::keyspace::Slot;
-use crate::migration::slots::{Facts, Job, Operation, Outcome, check_start};
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Cursor, Error, Reply};
 
 // ---- Valkey's grammar
 

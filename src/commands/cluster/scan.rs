@@ -10,17 +10,18 @@
 
 use std::sync::LazyLock;
 
+use base::hash::hash;
+use base::limits::SLOTS;
+use base::resp::Error;
+use base::slots::Slot;
+use base::text::error_text;
+use cluster::Cluster;
+use node::config::Config;
+use node::dispatch::Context;
+use storage::value::Type;
+
 use super::{cluster, parse_slot, refused};
-use crate::base::hash::hash;
-use crate::base::limits::SLOTS;
-use crate::base::text::error_text;
-use crate::cluster::Cluster;
-use crate::commands::scan::{Found, Options};
-use crate::config::Config;
-use crate::dispatch::Context;
-use crate::keyspace::Slot;
-use crate::resp::Error;
-use crate::value::Type;
+use crate::scan::{Found, Options};
 
 const LAST_SLOT: Slot = Slot(SLOTS as u16 - 1);
 
@@ -59,7 +60,7 @@ pub fn clusterscan(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// SCAN for a client of the standalone port. The gate has checked that this node serves the slot of
 /// the cursor. At the end of this node's range of slots, the reply's cursor has no fingerprint.
 /// The entry then continues on the next owner.
-pub(in crate::commands) fn scan_one_server(ctx: &mut Context<'_>, cursor: u64, options: &Options) {
+pub(crate) fn scan_one_server(ctx: &mut Context<'_>, cursor: u64, options: &Options) {
     const SLOT_RANGE: u64 = SLOTS as u64;
     const FINGERPRINTS: u64 = 1 << 11;
     let (keyspace, db) = (&ctx.core.keyspace, ctx.client.db);

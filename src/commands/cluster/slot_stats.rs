@@ -2,15 +2,16 @@
 
 use std::cmp::Reverse;
 
+use base::limits::SLOTS;
+use base::numbers::parse_i64;
+use base::resp::{Cursor, Error};
+use base::slots::Slot;
+use cluster::{SlotKeys, all_slots};
+use node::config::SlotMetrics;
+use node::core::Core;
+use node::dispatch::Context;
+
 use super::{FIRST, admin, cluster, refused, wrong_shape};
-use crate::base::limits::SLOTS;
-use crate::base::numbers::parse_i64;
-use crate::cluster::{SlotKeys, all_slots};
-use crate::config::SlotMetrics;
-use crate::core::Core;
-use crate::dispatch::Context;
-use crate::keyspace::Slot;
-use crate::resp::{Cursor, Error};
 
 /// The name of a figure, the word of `cluster-slot-stats-enabled` that it needs, and its value.
 type Metric = (&'static str, SlotMetrics, fn(&Core, Slot) -> u64);

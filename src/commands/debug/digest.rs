@@ -1,16 +1,15 @@
 //! DEBUG DIGEST: a checksum of the dataset. The algorithm is Redis's, so datasets of both servers
 //! can be compared. `add` adds unordered data, and `mix` adds ordered data.
 
+use base::numbers::write_shortest;
+use base::resp::{Error, Reply};
+use base::text;
+use node::core::Core;
+use node::dispatch::Context;
 use sha1::{Digest as _, Sha1};
-
-use crate::base::numbers::write_shortest;
-use crate::base::text;
-use crate::core::Core;
-use crate::dispatch::Context;
-use crate::resp::{Error, Reply};
-use crate::value::list::Direction;
-use crate::value::stream::Id;
-use crate::value::{Record, Stream, Type, ValueRef};
+use storage::value::list::Direction;
+use storage::value::stream::Id;
+use storage::value::{Record, Stream, Type, ValueRef};
 
 /// A digest under construction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -147,11 +146,12 @@ pub(super) fn digest_value(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    use node::config::Config;
+    use node::core::Now;
+    use storage::keyspace::Expiry;
+    use storage::value::NewValue;
+
     use super::*;
-    use crate::config::Config;
-    use crate::core::Now;
-    use crate::keyspace::Expiry;
-    use crate::value::NewValue;
 
     fn hex(digest: Digest) -> String {
         text::hex(&digest.0)

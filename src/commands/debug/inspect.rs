@@ -1,16 +1,17 @@
 //! DEBUG subcommands that show internal details of values, tables and clients.
 
-use super::{Context, Error};
-use crate::base::alloc;
-use crate::clients::Client;
-use crate::data::hashtable::Stats;
-use crate::keyspace::Lookup;
-use crate::rdb::{WriteOptions, value};
-use crate::resp::cursor::parse_i64;
-use crate::value::list::Repr;
-use crate::value::{Encoding, Record, Value, ValueRef};
-
 use std::io::{self, Write};
+
+use base::alloc;
+use base::resp::cursor::parse_i64;
+use node::clients::Client;
+use storage::data::hashtable::Stats;
+use storage::keyspace::Lookup;
+use storage::rdb::{WriteOptions, value};
+use storage::value::list::Repr;
+use storage::value::{Encoding, Record, Value, ValueRef};
+
+use super::{Context, Error};
 
 /// OBJECT key
 pub(super) fn object(ctx: &mut Context<'_>) -> Result<(), Error> {

@@ -1,7 +1,7 @@
 //! DEBUG subcommands that test how clients handle replies.
 
-use crate::dispatch::Context;
-use crate::resp::{Error, Protocol, Reply};
+use base::resp::{Error, Protocol, Reply};
+use node::dispatch::Context;
 
 const WRONG_TYPE: &str = "Wrong protocol type name. Please use one of the following: \
     string|integer|double|bignum|null|array|set|map|attrib|push|verbatim|true|false";

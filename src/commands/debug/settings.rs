@@ -3,15 +3,16 @@
 use std::ffi::CString;
 use std::io;
 
+use base::alloc;
+use base::numbers::parse_memory;
+use base::resp::cursor::parse_i64;
+use base::text::until_nul;
+use cluster::{Ends, NodeId};
+use node::core::debug::REPLY_PEAK_RESET_MS;
+use storage::rdb::dump::Checksum;
+use storage::value::list::LARGE_BYTES;
+
 use super::{Context, Error, is_nonzero, unknown};
-use crate::base::alloc;
-use crate::base::numbers::parse_memory;
-use crate::base::text::until_nul;
-use crate::cluster::{Ends, NodeId};
-use crate::core::debug::REPLY_PEAK_RESET_MS;
-use crate::rdb::dump::Checksum;
-use crate::resp::cursor::parse_i64;
-use crate::value::list::LARGE_BYTES;
 
 /// SLOTMIGRATION PREVENT-PAUSE | PREVENT-FAILOVER 0 | 1
 pub(super) fn slot_migration(ctx: &mut Context<'_>) -> Result<(), Error> {

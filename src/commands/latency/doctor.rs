@@ -1,6 +1,6 @@
 //! LATENCY DOCTOR: explains the samples of the latency monitor, and gives advice.
 
-use crate::core::Core;
+use node::core::Core;
 
 const DISABLED: &str = "I'm sorry, Dave, I can't do that. Latency monitoring is disabled in this \
     Redis instance. You may use \"CONFIG SET latency-monitor-threshold <milliseconds>.\" in order \
@@ -152,9 +152,10 @@ fn advise(core: &Core, event: &str, advice: &mut Vec<Advice>) {
 
 #[cfg(test)]
 mod tests {
+    use node::config::Config;
+    use node::core::Now;
+
     use super::*;
-    use crate::config::Config;
-    use crate::core::Now;
 
     fn core(threshold: &str) -> Core {
         let config = Config::default().set("latency-monitor-threshold", threshold).unwrap();

@@ -1,7 +1,7 @@
 //! LATENCY GRAPH: draws samples as text. Each sample is a column of up to four rows. The age of the
 //! sample is below the column.
 
-use crate::observe::latency::Series;
+use node::observe::latency::Series;
 
 const COLUMNS: usize = 80;
 const ROWS: usize = 4;
@@ -79,8 +79,9 @@ fn age_label(seconds: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use node::observe::latency::{LatencyMonitor, Sample};
+
     use super::*;
-    use crate::observe::latency::{LatencyMonitor, Sample};
 
     fn series(samples: &[(u64, u64)]) -> LatencyMonitor {
         let mut monitor = LatencyMonitor::default();

@@ -1,9 +1,9 @@
 //! MEMORY DOCTOR: explains problems with the memory use. The report depends only on the given
 //! figures.
 
-use crate::base::alloc;
-use crate::memory::MemoryUsage;
-use crate::observe::system::{Excess, System};
+use base::alloc;
+use node::memory::MemoryUsage;
+use node::observe::system::{Excess, System};
 
 /// The report gives no advice if less memory is in use.
 const USED_BYTES_MIN: usize = 5 << 20;
@@ -75,8 +75,9 @@ pub(super) fn report(usage: &MemoryUsage, system: &System, clients: usize) -> St
 
 #[cfg(test)]
 mod tests {
+    use base::alloc::AllocatorStats;
+
     use super::*;
-    use crate::base::alloc::AllocatorStats;
 
     const MIB: usize = 1 << 20;
 

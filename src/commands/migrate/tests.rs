@@ -6,16 +6,16 @@ use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use base::resp::OwnedArgs;
+use node::clients::client::ClientFlags;
+use node::clients::{Client, ClientId};
+use node::config::Config;
+use node::core::unit::Redacted;
+use node::core::{Core, Now};
+use node::dispatch::Table;
+use node::dispatch::execute::{self, Outcome};
+
 use super::Options;
-use crate::clients::client::ClientFlags;
-use crate::clients::{Client, ClientId};
-use crate::commands;
-use crate::config::Config;
-use crate::core::unit::Redacted;
-use crate::core::{Core, Now};
-use crate::dispatch::Table;
-use crate::dispatch::execute::{self, Outcome};
-use crate::resp::OwnedArgs;
 
 /// A fault at one request.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -150,7 +150,7 @@ struct Source {
 
 impl Source {
     fn new(world: &Shared, config: Config) -> Source {
-        let table = commands::table(&config).expect("the default names are valid");
+        let table = crate::table(&config).expect("the default names are valid");
         let core = Core::new(config, table.full_names(), NOW);
         let mut client = Client::new(ClientId(1), 0, 0);
         client.flags |= ClientFlags::AUTHENTICATED;

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeSet;
 
+use base::resp::{Error, Reply};
+use node::acl::Access;
+use node::dispatch::searching::{parts_of, prepare};
+use node::dispatch::{Context, sharing};
+use node::search::Parked;
+use node::search::catalog::{Edit, Kind, Name, SYNUPDATE, take_words};
+use node::search::index::{Layout, Serial};
+use node::search::schema::IndexFlags;
+use node::search::schema::arguments::error;
+use node::search::work::Allowance;
+use storage::keyspace::Free;
+use storage::keyspace::events::EventClass;
+
 use super::{check_rights, find_index, index_of, missing_index};
-use crate::acl::Access;
-use crate::dispatch::searching::{parts_of, prepare};
-use crate::dispatch::{Context, sharing};
-use crate::keyspace::Free;
-use crate::keyspace::events::EventClass;
-use crate::resp::{Error, Reply};
-use crate::search::Parked;
-use crate::search::catalog::{Edit, Kind, Name, SYNUPDATE, take_words};
-use crate::search::index::{Layout, Serial};
-use crate::search::schema::IndexFlags;
-use crate::search::schema::arguments::error;
-use crate::search::work::Allowance;
 
 /// What a command changes, and the number that it replies in the place of OK.
 type Plan = (Vec<Edit>, Option<usize>);

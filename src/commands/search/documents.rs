@@ -1,12 +1,13 @@
 //! FT.MGET and FT.DEL. They are older than indexes that follow the keys, but redis-py has them.
 
+use base::resp::Error;
+use node::acl::Access;
+use node::dispatch::Context;
+use node::search::index::Form;
+use storage::keyspace::Free;
+
 use super::{find_index, index_of};
-use crate::acl::Access;
-use crate::commands::strings::delete;
-use crate::dispatch::Context;
-use crate::keyspace::Free;
-use crate::resp::Error;
-use crate::search::index::Form;
+use crate::strings::delete;
 
 /// FT.MGET index key...
 pub fn mget(ctx: &mut Context<'_>) -> Result<(), Error> {

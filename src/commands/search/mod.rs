@@ -6,15 +6,16 @@ mod documents;
 mod queries;
 mod settings;
 
+use base::resp::Error;
+use node::acl::{Access, Reason};
+use node::core::Core;
+use node::dispatch::command::Handler;
+use node::dispatch::declare::*;
+use node::dispatch::{Context, searching};
+use node::search::index::{Index, Layout, Serial};
+use node::search::schema::arguments::{error, shown};
+
 pub(super) use self::definitions::flush_with_catalog;
-use crate::acl::{Access, Reason};
-use crate::core::Core;
-use crate::dispatch::command::Handler;
-use crate::dispatch::declare::*;
-use crate::dispatch::{Context, searching};
-use crate::resp::Error;
-use crate::search::index::{Index, Layout, Serial};
-use crate::search::schema::arguments::{error, shown};
 
 /// Finds the index that the argument `at` names, if the user has `access` to its keys.
 fn find_index(ctx: &mut Context<'_>, at: usize, access: Access) -> Result<Serial, Error> {

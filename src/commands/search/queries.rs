@@ -1,19 +1,20 @@
 //! The commands that read an index. `search/tasks/` does their work.
 
+use base::io::clock;
+use base::numbers::parse_u64;
+use base::resp::Error;
+use cluster::{NodeId, NodeIndex};
+use node::acl::Access;
+use node::clients::client::ClientFlags;
+use node::core::Core;
+use node::dispatch::searching::{Progress, parts_of, query_bytes_max};
+use node::dispatch::{Context, one_server};
+use node::search::index::Serial;
+use node::search::schema::arguments::{count, error};
+use node::search::tasks::{self, Begin, Role, Setup, View, info};
+use node::search::{DocSet, Job, Parked};
+
 use super::{find_index, index_of, missing_index};
-use crate::acl::Access;
-use crate::base::numbers::parse_u64;
-use crate::clients::client::ClientFlags;
-use crate::cluster::{NodeId, NodeIndex};
-use crate::core::Core;
-use crate::dispatch::searching::{Progress, parts_of, query_bytes_max};
-use crate::dispatch::{Context, one_server};
-use crate::io::clock;
-use crate::resp::Error;
-use crate::search::index::Serial;
-use crate::search::schema::arguments::{count, error};
-use crate::search::tasks::{self, Begin, Role, Setup, View, info};
-use crate::search::{DocSet, Job, Parked};
 
 /// The ID of a cursor has this many random bits. The bits above them name its node. All together
 /// fit into a double, which some clients need.

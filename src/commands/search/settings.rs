@@ -1,10 +1,11 @@
 //! FT.CONFIG, the older way to the directives `search-*`.
 
-use crate::base::glob;
-use crate::commands::config::set_directives;
-use crate::dispatch::Context;
-use crate::resp::Error;
-use crate::search::schema::arguments::error;
+use base::glob;
+use base::resp::Error;
+use node::dispatch::Context;
+use node::search::schema::arguments::error;
+
+use crate::config::set_directives;
 
 /// Each option with its directive.
 const OPTIONS: [(&str, &str); 3] = [

@@ -1,19 +1,20 @@
 //! XADD adds entries at the end of a stream. XTRIM removes entries at the beginning.
 
+use base::resp::{Cursor, Error};
+use node::core::value_limits::{idempotency_window, of_streams};
+use node::dispatch::Context;
+use storage::keyspace::Key;
+use storage::keyspace::events::EventClass;
+use storage::value::stream::{
+    Counters, Id, Keep, Limits, Message, NewId, Parts, References, Trim, Trimmed, Window,
+    content_id,
+};
+use storage::value::{NewValue, Stream, Type, Value};
+
 use super::delete::take_references;
 use super::idempotent::{Idempotent, propagate_duplicate};
 use super::propagation::propagate_acknowledged;
 use super::{changed, ids, stream_mut};
-use crate::core::value_limits::{idempotency_window, of_streams};
-use crate::dispatch::Context;
-use crate::keyspace::Key;
-use crate::keyspace::events::EventClass;
-use crate::resp::{Cursor, Error};
-use crate::value::stream::{
-    Counters, Id, Keep, Limits, Message, NewId, Parts, References, Trim, Trimmed, Window,
-    content_id,
-};
-use crate::value::{NewValue, Stream, Type, Value};
 
 /// An idempotent XADD adds one record, and removes up to this number of expired records.
 const EXPIRED_PER_RECORD: usize = 2;
@@ -289,7 +290,7 @@ impl<'a> Addition<'a> {
 /// XADD key [NOMKSTREAM] [KEEPREF | DELREF | ACKED] [IDMPAUTO producer | IDMP producer
 /// idempotent-id] [MAXLEN | MINID [= | ~] threshold [LIMIT count]] * | id field value [field value
 /// …]
-pub(in crate::commands) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
     let addition = Addition::parse(ctx)?;
     let (key, db, now_ms) = (ctx.key(1), ctx.client.db, ctx.unix_ms());
     let (limits, window) = (of_streams(ctx.core), idempotency_window(ctx.core));
@@ -357,7 +358,7 @@ pub(in crate::commands) fn xadd(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// XTRIM key MAXLEN | MINID [= | ~] threshold [LIMIT count] [KEEPREF | DELREF | ACKED]
-pub(in crate::commands) fn xtrim(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xtrim(ctx: &mut Context<'_>) -> Result<(), Error> {
     let mut cursor = ctx.cursor(2);
     let mut options = Options::default();
     while cursor.remaining() > 0 {

@@ -1,15 +1,16 @@
 //! XCLAIM and XAUTOCLAIM: assign pending entries to another consumer.
 
+use base::resp::cursor::{parse_i64, parse_range};
+use base::resp::{Cursor, Error, Reply};
+use base::text::error_text;
+use node::dispatch::Context;
+use storage::keyspace::Key;
+use storage::value::Type;
+use storage::value::stream::{self, ConsumerId, Group, Id, Log, Pending};
+
 use super::groups::{Created, no_key_or_group, touch_consumer};
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
-use crate::base::text::error_text;
-use crate::dispatch::Context;
-use crate::keyspace::Key;
-use crate::resp::cursor::{parse_i64, parse_range};
-use crate::resp::{Cursor, Error, Reply};
-use crate::value::Type;
-use crate::value::stream::{self, ConsumerId, Group, Id, Log, Pending};
 
 /// The default COUNT of XAUTOCLAIM.
 const COUNT: i64 = 100;
@@ -146,7 +147,7 @@ impl Options {
 
 /// XCLAIM key group consumer min-idle-time id [id …] [IDLE ms] [TIME unix-time-milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID lastid]
-pub(in crate::commands) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db, now) = (ctx.key(1), ctx.client.db, ctx.unix_ms() as i64);
     check_group(ctx, &key)?;
     let min_idle = parse_i64(ctx.args.at(4))
@@ -243,7 +244,7 @@ impl Search {
 }
 
 /// XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]
-pub(in crate::commands) fn xautoclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xautoclaim(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db, now) = (ctx.key(1), ctx.client.db, ctx.unix_ms() as i64);
     // As in Redis, an invalid argument is reported before a missing group.
     let found = check_group(ctx, &key);

@@ -1,14 +1,15 @@
 //! XDELEX and XACKDEL delete entries with regard to the consumer groups. Both are propagated as
 //! XACK and XDEL, which every replica understands.
 
+use base::resp::cursor::parse_range;
+use base::resp::{Cursor, Error};
+use node::dispatch::Context;
+use storage::keyspace::Key;
+use storage::value::Stream;
+use storage::value::stream::{Acknowledged, Id, References};
+
 use super::propagation::{propagate_acknowledged, propagate_ids};
 use super::{changed, ids, stream_mut, stream_of};
-use crate::dispatch::Context;
-use crate::keyspace::Key;
-use crate::resp::cursor::parse_range;
-use crate::resp::{Cursor, Error};
-use crate::value::Stream;
-use crate::value::stream::{Acknowledged, Id, References};
 
 /// Parses KEEPREF, DELREF or ACKED, if that is the next argument.
 pub(super) fn take_references(cursor: &mut Cursor<'_>) -> Option<References> {
@@ -111,12 +112,12 @@ impl Changes {
 }
 
 /// XDELEX key [KEEPREF | DELREF | ACKED] IDS numids id [id …]
-pub(in crate::commands) fn xdelex(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xdelex(ctx: &mut Context<'_>) -> Result<(), Error> {
     delete(ctx, None)
 }
 
 /// XACKDEL key group [KEEPREF | DELREF | ACKED] IDS numids id [id …]
-pub(in crate::commands) fn xackdel(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xackdel(ctx: &mut Context<'_>) -> Result<(), Error> {
     delete(ctx, Some(ctx.args.at(2)))
 }
 

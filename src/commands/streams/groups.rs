@@ -1,15 +1,16 @@
 //! XGROUP and XACK: manage consumer groups, their consumers and their pending entries.
 
+use base::resp::{Cursor, Error};
+use base::text::error_text;
+use node::dispatch::Context;
+use storage::keyspace::Key;
+use storage::value::stream::{ConsumerId, Group, Id};
+use storage::value::{NewValue, Stream, Type, Value};
+
 use super::{changed_quietly, ids, no_group, stream_mut, stream_of};
-use crate::base::text::error_text;
-use crate::dispatch::Context;
-use crate::keyspace::Key;
-use crate::resp::{Cursor, Error};
-use crate::value::stream::{ConsumerId, Group, Id};
-use crate::value::{NewValue, Stream, Type, Value};
 
 /// XACK key group id [id …]
-pub(in crate::commands) fn xack(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xack(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db, name) = (ctx.key(1), ctx.client.db, ctx.args.at(2));
     let exists = match ctx.core.keyspace.lookup_read(db, &key) {
         Some(record) => stream_of(record)?.group(name).is_some(),
@@ -85,7 +86,7 @@ fn existing_group<'c>(ctx: &'c mut Context<'_>, key: &Key<'_>) -> Result<&'c mut
 }
 
 /// XGROUP CREATE key group id | $ [MKSTREAM] [ENTRIESREAD entries-read]
-pub(in crate::commands) fn xgroup_create(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xgroup_create(ctx: &mut Context<'_>) -> Result<(), Error> {
     /// The number of arguments with all options.
     const ARGS_MAX: usize = 8;
     let options = Options::parse(ctx, ctx.cursor(5), true)?;
@@ -120,7 +121,7 @@ pub(in crate::commands) fn xgroup_create(ctx: &mut Context<'_>) -> Result<(), Er
 }
 
 /// XGROUP SETID key group id | $ [ENTRIESREAD entries-read]
-pub(in crate::commands) fn xgroup_setid(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xgroup_setid(ctx: &mut Context<'_>) -> Result<(), Error> {
     let options = Options::parse(ctx, ctx.cursor(5), false)?;
     let (key, name, id) = (ctx.key(2), ctx.args.at(3), ctx.args.at(4));
     let (args, syntax) = (ctx.args.len(), syntax(ctx));
@@ -139,7 +140,7 @@ pub(in crate::commands) fn xgroup_setid(ctx: &mut Context<'_>) -> Result<(), Err
 }
 
 /// XGROUP DESTROY key group
-pub(in crate::commands) fn xgroup_destroy(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xgroup_destroy(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, name) = (ctx.key(2), ctx.args.at(3));
     let removed = existing(ctx, &key)?.remove_group(name);
     ctx.client.reply.int(removed.is_some().into());
@@ -154,7 +155,7 @@ pub(in crate::commands) fn xgroup_destroy(ctx: &mut Context<'_>) -> Result<(), E
 }
 
 /// XGROUP CREATECONSUMER key group consumer
-pub(in crate::commands) fn xgroup_createconsumer(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xgroup_createconsumer(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, name, now) = (ctx.key(2), ctx.args.at(4), ctx.unix_ms() as i64);
     let created = existing_group(ctx, &key)?.create_consumer(name, now).is_some();
     ctx.client.reply.int(created.into());
@@ -165,7 +166,7 @@ pub(in crate::commands) fn xgroup_createconsumer(ctx: &mut Context<'_>) -> Resul
 }
 
 /// XGROUP DELCONSUMER key group consumer
-pub(in crate::commands) fn xgroup_delconsumer(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xgroup_delconsumer(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, name) = (ctx.key(2), ctx.args.at(4));
     let removed = existing_group(ctx, &key)?.remove_consumer(name);
     ctx.client.reply.int(removed.unwrap_or(0) as i64);
@@ -175,7 +176,7 @@ pub(in crate::commands) fn xgroup_delconsumer(ctx: &mut Context<'_>) -> Result<(
     Ok(())
 }
 
-pub(in crate::commands) fn xgroup_help(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xgroup_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "XGROUP",
         &[

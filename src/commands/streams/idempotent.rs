@@ -1,12 +1,13 @@
 //! Idempotent XADD: the options IDMP and IDMPAUTO, XCFGSET and XIDMPRECORD.
 
+use base::resp::{Cursor, Error};
+use node::core::value_limits::idempotency_window;
+use node::dispatch::Context;
+use storage::keyspace::Key;
+use storage::value::Value;
+use storage::value::stream::{Id, Message, Window};
+
 use super::{ids, stream_mut, stream_of};
-use crate::core::value_limits::idempotency_window;
-use crate::dispatch::Context;
-use crate::keyspace::Key;
-use crate::resp::{Cursor, Error};
-use crate::value::Value;
-use crate::value::stream::{Id, Message, Window};
 
 /// XIDMPRECORD may name an entry that is older than the window. Redis keeps such a record for up
 /// to this time.
@@ -86,7 +87,7 @@ fn parse_window(mut cursor: Cursor<'_>, window: Window) -> Result<Window, Error>
 }
 
 /// XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]
-pub(in crate::commands) fn xcfgset(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xcfgset(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db, options) = (ctx.key(1), ctx.client.db, ctx.cursor(2));
     let configured = idempotency_window(ctx.core);
     let keyspace = &mut ctx.core.keyspace;
@@ -109,7 +110,7 @@ pub(in crate::commands) fn xcfgset(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// XIDMPRECORD key producer idempotent-id id
-pub(in crate::commands) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xidmprecord(ctx: &mut Context<'_>) -> Result<(), Error> {
     let message = Message { producer: ctx.args.at(2), idempotent_id: ctx.args.at(3) };
     let id = ids::parse_strict(ctx.args.at(4))?;
     if message.producer.is_empty() {

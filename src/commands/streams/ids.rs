@@ -1,10 +1,11 @@
 //! Parses ids of stream entries, and writes ids and entries to replies.
 
+use base::numbers;
+use base::resp::{Cursor, Error, Reply};
+use base::text::until_nul;
+use storage::value::stream::{Entry, Id, NewId};
+
 use super::super::typed::reply_element;
-use crate::base::numbers;
-use crate::base::text::until_nul;
-use crate::resp::{Cursor, Error, Reply};
-use crate::value::stream::{Entry, Id, NewId};
 
 /// The maximum length of an id in an argument.
 const ID_BYTES_MAX: usize = 127;

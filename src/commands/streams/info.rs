@@ -1,14 +1,15 @@
 //! XINFO: describes streams, groups and consumers. XINFO STREAM has the fields of Redis 8.8 only
 //! if they say something, because clients of Redis 7.2 may refuse unknown fields.
 
+use base::resp::cursor::parse_i64;
+use base::resp::{Error, Reply};
+use node::core::value_limits::idempotency_window;
+use node::dispatch::Context;
+use storage::keyspace::Key;
+use storage::value::Stream;
+use storage::value::stream::{Consumer, Counters, Group, Id, Idempotency, NEVER, Window};
+
 use super::{ids, no_group, stream_of};
-use crate::core::value_limits::idempotency_window;
-use crate::dispatch::Context;
-use crate::keyspace::Key;
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Error, Reply};
-use crate::value::Stream;
-use crate::value::stream::{Consumer, Counters, Group, Id, Idempotency, NEVER, Window};
 
 /// The default COUNT of FULL.
 const FULL_COUNT: usize = 10;
@@ -45,7 +46,7 @@ fn bytes_field(reply: &mut Reply, name: &str, bytes: &[u8]) {
 }
 
 /// XINFO CONSUMERS key group
-pub(in crate::commands) fn xinfo_consumers(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xinfo_consumers(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, name, now) = (ctx.key(2), ctx.args.at(3), ctx.unix_ms() as i64);
     let (stream, reply) = existing(ctx, &key)?;
     let group = stream.group(name).ok_or_else(|| no_group(name, &key))?;
@@ -65,7 +66,7 @@ pub(in crate::commands) fn xinfo_consumers(ctx: &mut Context<'_>) -> Result<(), 
 }
 
 /// XINFO GROUPS key
-pub(in crate::commands) fn xinfo_groups(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xinfo_groups(ctx: &mut Context<'_>) -> Result<(), Error> {
     let key = ctx.key(2);
     let (stream, reply) = existing(ctx, &key)?;
     reply.array(stream.groups_len());
@@ -87,7 +88,7 @@ fn reply_progress(reply: &mut Reply, group: &Group, counters: &Counters) {
 }
 
 /// XINFO STREAM key [FULL [COUNT count]]
-pub(in crate::commands) fn xinfo_stream(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xinfo_stream(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, args) = (ctx.key(2), ctx.args);
     let unused = Idempotency::new(idempotency_window(ctx.core));
     let (stream, reply) = existing(ctx, &key)?;
@@ -200,7 +201,7 @@ fn reply_consumer(reply: &mut Reply, group: &Group, consumer: &Consumer, count: 
     }
 }
 
-pub(in crate::commands) fn xinfo_help(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xinfo_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
         "XINFO",
         &[

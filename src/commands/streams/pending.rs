@@ -1,11 +1,12 @@
 //! XPENDING: shows entries that were delivered to consumers of a group, but not acknowledged.
 
+use base::resp::cursor::parse_i64;
+use base::resp::{Error, Reply};
+use node::dispatch::Context;
+use storage::value::stream::{Group, Id, Pending};
+
 use super::groups::no_key_or_group;
 use super::{ids, stream_of};
-use crate::dispatch::Context;
-use crate::resp::cursor::parse_i64;
-use crate::resp::{Error, Reply};
-use crate::value::stream::{Group, Id, Pending};
 
 /// The filters for pending entries.
 struct Selection<'a> {
@@ -110,7 +111,7 @@ fn reply_summary(reply: &mut Reply, group: &Group) {
 }
 
 /// XPENDING key group [[IDLE min-idle-time] start end count [consumer]]
-pub(in crate::commands) fn xpending(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xpending(ctx: &mut Context<'_>) -> Result<(), Error> {
     let selection = Selection::parse(ctx)?;
     let (key, name, now) = (ctx.key(1), ctx.args.at(2), ctx.unix_ms() as i64);
     let group = match ctx.core.keyspace.lookup_read(ctx.client.db, &key) {

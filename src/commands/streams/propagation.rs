@@ -2,9 +2,9 @@
 //! the state of each pending entry, so that they reproduce the consumer group exactly (Redis:
 //! streamPropagateXCLAIM, streamPropagateGroupID).
 
-use crate::dispatch::Context;
-use crate::keyspace::Key;
-use crate::value::stream::{Group, Id, Pending};
+use node::dispatch::Context;
+use storage::keyspace::Key;
+use storage::value::stream::{Group, Id, Pending};
 
 /// The most ids in one propagated command.
 const IDS_PER_COMMAND: usize = 1000;

@@ -3,20 +3,21 @@
 //! this consumer. With CLAIM, the consumer first takes over entries that have been pending for
 //! long.
 
+use base::resp::cursor::{Keyword, parse_i64};
+use base::resp::reply::Deferred;
+use base::resp::{Args, Cursor, Error, OwnedArgs, Reply};
+use base::text::error_text;
+use node::clients::client::Deadline;
+use node::dispatch::keyspec::KeyRef;
+use node::dispatch::{Context, find_keys};
+use storage::keyspace::Key;
+use storage::keyspace::waiting::WaitFor;
+use storage::value::Type;
+use storage::value::stream::{COUNT_MAX, ConsumerId, Counters, Entry, Group, Id, Log, Pending};
+
 use super::groups::touch_consumer;
 use super::propagation::{PendingState, propagate_consumer, propagate_pending, propagate_position};
 use super::{ids, stream_mut, stream_of};
-use crate::base::text::error_text;
-use crate::clients::client::Deadline;
-use crate::dispatch::keyspec::KeyRef;
-use crate::dispatch::{Context, find_keys};
-use crate::keyspace::Key;
-use crate::keyspace::waiting::WaitFor;
-use crate::resp::cursor::{Keyword, parse_i64};
-use crate::resp::reply::Deferred;
-use crate::resp::{Args, Cursor, Error, OwnedArgs, Reply};
-use crate::value::Type;
-use crate::value::stream::{COUNT_MAX, ConsumerId, Counters, Entry, Group, Id, Log, Pending};
 
 /// A group and one of its consumers.
 #[derive(Clone, Copy)]
@@ -192,13 +193,13 @@ fn no_group(key: &Key<'_>, group: &[u8]) -> Error {
 }
 
 /// XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key …] id [id …]
-pub(in crate::commands) fn xread(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xread(ctx: &mut Context<'_>) -> Result<(), Error> {
     read(ctx, false)
 }
 
 /// XREADGROUP GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK]
 /// STREAMS key [key …] id [id …]
-pub(in crate::commands) fn xreadgroup(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xreadgroup(ctx: &mut Context<'_>) -> Result<(), Error> {
     read(ctx, true)
 }
 

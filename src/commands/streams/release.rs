@@ -1,14 +1,15 @@
 //! XNACK: a consumer gives pending entries back to its group. These *released* entries stay
 //! pending, but have no consumer. Any consumer can claim them at once.
 
+use base::resp::cursor::parse_range;
+use base::resp::{Cursor, Error};
+use base::text::error_text;
+use node::dispatch::Context;
+use storage::value::Type;
+use storage::value::stream::{COUNT_MAX, Id, Pending};
+
 use super::claim::check_group;
 use super::{ids, stream_mut};
-use crate::base::text::error_text;
-use crate::dispatch::Context;
-use crate::resp::cursor::parse_range;
-use crate::resp::{Cursor, Error};
-use crate::value::Type;
-use crate::value::stream::{COUNT_MAX, Id, Pending};
 
 /// The new delivery count of a released entry.
 #[derive(Clone, Copy)]
@@ -60,7 +61,7 @@ impl Options {
 }
 
 /// XNACK key group SILENT | FAIL | FATAL IDS numids id [id …] [RETRYCOUNT count] [FORCE]
-pub(in crate::commands) fn xnack(ctx: &mut Context<'_>) -> Result<(), Error> {
+pub(crate) fn xnack(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (key, db) = (ctx.key(1), ctx.client.db);
     check_group(ctx, &key)?;
     let options = Options::parse(ctx.cursor(3))?;

@@ -1,14 +1,14 @@
 //! Compares decisions of `acl` about random rules with a simple model. The requests are listed here
 //! with their keys and channels.
 
+use base::glob;
+use base::resp::OwnedArgs;
+use node::acl::{RuleContext, User};
+use node::dispatch::{Registered, Table, rights};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::acl::{RuleContext, User};
-use crate::base::glob;
-use crate::commands::FAMILIES;
-use crate::dispatch::{Registered, Table, rights};
-use crate::resp::OwnedArgs;
+use crate::FAMILIES;
 
 const READ: u8 = 1;
 const WRITE: u8 = 2;

@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use node::dispatch::command::Group;
+use node::dispatch::keyspec::{Begin, Find, KeySpec};
+use node::dispatch::syntax::{self, Argument, ArgumentType};
+use node::dispatch::{Registered, Table};
 use serde_json::{Map, Value, json};
 
-use crate::commands::FAMILIES;
-use crate::dispatch::command::Group;
-use crate::dispatch::keyspec::{Begin, Find, KeySpec};
-use crate::dispatch::syntax::{self, Argument, ArgumentType};
-use crate::dispatch::{Registered, Table};
+use crate::FAMILIES;
 
 /// One command per line.
 const REDIS_7_2: &str = include_str!("../../../tests/data/commands-7.2.jsonl");

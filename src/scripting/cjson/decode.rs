@@ -3,11 +3,12 @@
 
 use std::borrow::Cow;
 
+use base::limits::CJSON_DEPTH_MAX;
+use base::numbers::strtod;
+
 use super::Settings;
-use crate::base::limits::CJSON_DEPTH_MAX;
-use crate::base::numbers::strtod;
-use crate::scripting::raise::Raised;
-use crate::scripting::stack::Results;
+use crate::raise::Raised;
+use crate::stack::Results;
 
 /// Decodes a text and pushes its value.
 pub(super) fn decode(

@@ -1,11 +1,12 @@
 //! Converts Lua values to JSON. A table whose keys are all positive integers becomes an array.
 
+use base::limits::CJSON_DEPTH_MAX;
+use base::numbers::write_general_to;
+use base::text::json_string_into;
+
 use super::{ARRAY_MARK, NonFinite, Settings};
-use crate::base::limits::CJSON_DEPTH_MAX;
-use crate::base::numbers::write_general_to;
-use crate::base::text::json_string_into;
-use crate::scripting::raise::Raised;
-use crate::scripting::stack::{Item, TableView, Walk};
+use crate::raise::Raised;
+use crate::stack::{Item, TableView, Walk};
 
 /// The room for a number or a word, with the signs around it.
 const SHORT_BYTES: usize = 64;

@@ -7,11 +7,11 @@ mod encode;
 use std::cell::Cell;
 use std::rc::Rc;
 
+use base::limits::CJSON_DEPTH_MAX;
 use mlua::{Lua, Table};
 
 use super::raise::Raised;
 use super::stack::{self, Args, Item, Method, Results};
-use crate::base::limits::CJSON_DEPTH_MAX;
 
 /// How infinite numbers and NaN are encoded. JSON does not have them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,13 +5,14 @@
 
 use std::ops::ControlFlow;
 
+use base::numbers::parse_i64;
+use base::resp::{Args, Output};
+
 use super::{Debugger, Input, Pace, show, with_debugger};
-use crate::base::numbers::parse_i64;
-use crate::resp::{Args, Output};
-use crate::scripting::host::{Tick, with_host};
-use crate::scripting::run::Failure;
-use crate::scripting::stack::stopped::{Evaluated, Stopped};
-use crate::scripting::stack::{Item, Walk};
+use crate::host::{Tick, with_host};
+use crate::run::Failure;
+use crate::stack::stopped::{Evaluated, Stopped};
+use crate::stack::{Item, Walk};
 
 const BREAKPOINTS_MAX: usize = 64;
 /// The lowest limit of `maxlen`.
@@ -43,7 +44,7 @@ redis.debug(...)     Show values in the debugger.
 redis.breakpoint()   Stop before the next line.";
 
 /// Call this before each line of Lua code. Stops there if the client wants that.
-pub(in crate::scripting) fn before_line(script: &Stopped<'_>) -> Tick {
+pub(crate) fn before_line(script: &Stopped<'_>) -> Tick {
     let Some(line) = script.line() else { return Tick::Continue };
     let Some(reason) = with_debugger(|it| it.reach(line)).flatten() else { return Tick::Continue };
     with_debugger(|it| {

@@ -10,13 +10,13 @@ mod show;
 
 use std::collections::BTreeSet;
 
+use base::limits::DEBUGGER_LOG_BYTES_MAX;
+use base::resp::{Args, Output, OwnedArgs, Reply};
+pub(super) use commands::before_line;
+
 use super::host::with_host;
 use super::raise::Raised;
 use super::stack::{self, Results};
-use crate::base::limits::DEBUGGER_LOG_BYTES_MAX;
-use crate::resp::{Args, Output, OwnedArgs, Reply};
-
-pub(super) use commands::before_line;
 
 /// The client that debugs a script.
 pub trait Console {

@@ -1,11 +1,12 @@
 //! The texts of Lua values, commands and replies in the debugger's log. Each function gets the
 //! `room` that the log has, and stops soon after the text is longer.
 
-use crate::base::numbers::{parse_i64, write_general_to};
-use crate::base::text::repr_into;
-use crate::resp::{Args, Output};
-use crate::scripting::raise::Raised;
-use crate::scripting::stack::{Item, TableView, Walk};
+use base::numbers::{parse_i64, write_general_to};
+use base::resp::{Args, Output};
+use base::text::repr_into;
+
+use crate::raise::Raised;
+use crate::stack::{Item, TableView, Walk};
 
 /// The most levels of nested tables. A table may contain itself.
 const DEPTH_MAX: usize = 10;

@@ -25,7 +25,7 @@ const EXTRA: c_int = 3;
 
 /// Creates a table with a constructor for each replacement. `sandbox.lua` calls the constructors
 /// with up to three upvalues.
-pub(in crate::scripting) fn table(lua: &Lua) -> mlua::Result<Table> {
+pub fn table(lua: &Lua) -> mlua::Result<Table> {
     let makers: [(&str, lua_CFunction); 21] = [
         ("changes", change),
         ("looks", look),

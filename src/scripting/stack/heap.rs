@@ -8,9 +8,10 @@ use std::ffi::c_void;
 use std::ptr::null_mut;
 use std::sync::Arc;
 
+use base::limits::{SCRIPT_BLOCK_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
+use base::resp::ReplyLimits;
+
 use super::hook::Watch;
-use crate::base::limits::{SCRIPT_BLOCK_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
-use crate::resp::ReplyLimits;
 
 /// Lua's values need no greater alignment than a pointer or a double.
 const ALIGNMENT: usize = 8;
@@ -77,7 +78,7 @@ impl Heap {
     #[cold]
     fn check(&self, bytes: usize) -> bool {
         // Freed blocks wait for reuse. They do not count as used, but hold memory.
-        let _ = crate::base::alloc::take_freed();
+        let _ = base::alloc::take_freed();
         let room = match &*self.limits.borrow() {
             _ if bytes > SCRIPT_BLOCK_BYTES_MAX => None,
             Some(limits) => limits.spare_memory(0, bytes),

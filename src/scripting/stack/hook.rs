@@ -7,15 +7,15 @@ use std::cell::{Cell, RefCell};
 use std::ffi::c_int;
 use std::ptr::null_mut;
 
+use base::io::clock::CycleClock;
+use base::limits::SCRIPT_TICK_NS;
 use mlua::{ffi, lua_State};
 
 use super::heap::Heap;
 use super::{Results, stopped};
-use crate::base::limits::SCRIPT_TICK_NS;
-use crate::io::clock::CycleClock;
-use crate::scripting::host::{Tick, with_host};
-use crate::scripting::raise::error_line;
-use crate::scripting::run::Failure;
+use crate::host::{Tick, with_host};
+use crate::raise::error_line;
+use crate::run::Failure;
 
 /// The fewest and the most instructions between two calls of the hook.
 const INTERVAL_MIN: usize = 16;
@@ -33,12 +33,12 @@ pub(super) const CALL_WORK: usize = WORK_PER_POLL / 16;
 
 /// The host has ended the script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::scripting) struct Killed;
+pub struct Killed;
 
 /// The time and the memory of a Lua state. All threads of the state find the watch through their
 /// allocator.
 #[derive(Debug)]
-pub(in crate::scripting) struct Watch {
+pub struct Watch {
     pub(super) heap: Heap,
     /// The main thread. Null while the state is created or closed.
     pub(super) main: Cell<*mut lua_State>,

@@ -7,16 +7,16 @@ use std::ptr::{null, null_mut};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use base::limits::{SCRIPT_TEXT_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
+use base::resp::ReplyLimits;
 use mlua::{Lua, Table, ffi, lua_State};
 
 use super::heap::allocate;
 use super::hook::Watch;
 use super::{FREE_SLOTS, Item, Results, Walk};
-use crate::base::limits::{SCRIPT_TEXT_BYTES_MAX, SCRIPT_UNCHECKED_BYTES};
-use crate::resp::ReplyLimits;
-use crate::scripting::bytecode;
-use crate::scripting::raise::{NO_MEMORY, Raised, error_line};
-use crate::scripting::run::{Failure, ScriptArgs};
+use crate::bytecode;
+use crate::raise::{NO_MEMORY, Raised, error_line};
+use crate::run::{Failure, ScriptArgs};
 
 // These values stay at the bottom of the main thread's stack, where scripts cannot see them.
 const HANDLER: c_int = 1;
@@ -40,7 +40,7 @@ const SEARCHED_TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// The code to run.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::scripting) enum Callee<'a> {
+pub(crate) enum Callee<'a> {
     /// The compiled script at an index, with the globals KEYS and ARGV.
     Script(usize, ScriptArgs<'a>),
     /// The registered function with a number. It gets keys and arguments as parameters.
@@ -51,7 +51,7 @@ pub(in crate::scripting) enum Callee<'a> {
 
 /// A Lua state.
 #[derive(Debug)]
-pub(in crate::scripting) struct Interpreter {
+pub(crate) struct Interpreter {
     main: *mut lua_State,
     /// The allocator has a pointer to the watch, so the watch must not move.
     watch: Rc<Watch>,
@@ -273,9 +273,9 @@ unsafe extern "C-unwind" fn handle_error(state: *mut lua_State) -> c_int {
 }
 
 /// The chunk name of `sandbox.lua`.
-pub(in crate::scripting) const SANDBOX_NAME: &str = "=redis";
+pub(crate) const SANDBOX_NAME: &str = "=redis";
 /// The chunk name of a script of EVAL.
-pub(in crate::scripting) const SCRIPT_NAME: &CStr = c"@user_script";
+pub(crate) const SCRIPT_NAME: &CStr = c"@user_script";
 
 /// The most levels of the stack that are examined. Each tail call is a level, so a script can have
 /// billions of levels.
@@ -392,7 +392,7 @@ mod tests {
     use std::collections::{BTreeSet, HashMap, HashSet};
 
     use super::*;
-    use crate::scripting::{Engine, Kind, Version};
+    use crate::{Engine, Kind, Version};
 
     /// The C functions that exist in a state, by address, with the keys that lead to each.
     #[derive(Default)]

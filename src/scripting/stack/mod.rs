@@ -23,13 +23,13 @@ use std::cell::Cell;
 use std::ffi::{CStr, c_int, c_void};
 use std::marker::PhantomData;
 
+use base::limits::SCRIPT_BLOCK_BYTES_MAX;
+use heap::LARGE_BYTES;
+use hook::{CALL_WORK, Watch};
 use mlua::ffi;
 use mlua::{Function, Lua, lua_State};
 
 use super::raise::{COUNTED, Kind, NO_MEMORY, Raised, lua_number};
-use crate::base::limits::SCRIPT_BLOCK_BYTES_MAX;
-use heap::LARGE_BYTES;
-use hook::{CALL_WORK, Watch};
 
 /// The body of a function. It reads arguments and pushes results.
 type Native = Box<dyn Fn(Args<'_>, &mut Results<'_>) -> Result<(), Raised>>;

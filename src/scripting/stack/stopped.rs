@@ -9,8 +9,8 @@ use mlua::{ffi, lua_State};
 use super::hook::{self, Watch};
 use super::interpreter::{self, LEVELS_MAX, SCRIPT_NAME};
 use super::{Item, Walk};
-use crate::scripting::debugger;
-use crate::scripting::host::Tick;
+use crate::debugger;
+use crate::host::Tick;
 
 unsafe extern "C" {
     /// Makes the thread `to` continue the count of nested C calls of the thread `from`.
@@ -18,13 +18,13 @@ unsafe extern "C" {
 }
 
 /// A thread of Lua inside its hook. Meanwhile no allocation fails, so Lua raises no error.
-pub(in crate::scripting) struct Stopped<'s> {
+pub(crate) struct Stopped<'s> {
     state: *mut lua_State,
     watch: &'s Watch,
 }
 
 /// A running function of the script.
-pub(in crate::scripting) struct Frame {
+pub struct Frame {
     pub name: Option<String>,
     pub line: usize,
     pub is_innermost: bool,
@@ -32,7 +32,7 @@ pub(in crate::scripting) struct Frame {
 
 /// What the value is that [`Stopped::evaluate`] shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::scripting) enum Evaluated {
+pub(crate) enum Evaluated {
     Value,
     SyntaxError,
     Error,

@@ -9,11 +9,11 @@ use std::ffi::c_int;
 use std::mem::MaybeUninit;
 use std::ops::Range;
 
+use base::limits::SCRIPT_BLOCK_BYTES_MAX;
 use mlua::{ffi, lua_State};
 
 use super::hook::{CALL_WORK, Watch, raise_kill, spend};
-use crate::base::limits::SCRIPT_BLOCK_BYTES_MAX;
-use crate::scripting::pattern::{CAPTURES_MAX, Captured, Matcher, Stop, is_plain};
+use crate::pattern::{CAPTURES_MAX, Captured, Matcher, Stop, is_plain};
 
 /// The bytes of an argument, which must be a string or a number. They are valid while the argument
 /// stays in its slot.

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::{env, iter};
 
+use common::{Client, Reply, wait_until};
 use redis_rust::testing::Command;
 
 use super::{Peer, launch, tokens_in_docs};
-use crate::common::{Client, Reply, wait_until};
 use crate::contents::{bytes, pipeline};
 use crate::generator::{Call, Generator, show, words};
 use crate::known_differences::{Aspect, Case};

@@ -18,12 +18,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{env, io, process, slice, thread};
 
+use common::program::{Process, exchange};
+use common::{Client, Node, Reply, encode};
 use redis_rust::testing::{Command, FAMILIES, Flags, Group};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::common::program::{Process, exchange};
-use crate::common::{Client, Node, Reply, encode};
 use crate::contents::{Contents, DATABASES, copies, pipeline, without_present};
 use crate::generator::{Call, Generator, now_ms, refill, show, words};
 use crate::known_differences::{Aspect, Case};

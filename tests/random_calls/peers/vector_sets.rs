@@ -1,6 +1,6 @@
 //! Compares the replies of vector sets that depend on chance or on rounding.
 
-use crate::common::Reply;
+use common::Reply;
 
 const SCORE_ERROR_MAX: f64 = 1e-6;
 

@@ -1,0 +1,132 @@
+//! An embedded node: bind it, then run it on this thread or on another one.
+
+use std::io;
+use std::net::SocketAddr;
+use std::thread::JoinHandle;
+
+use base::io::worker;
+use server::{Addresses, Node, StopSignal};
+
+use super::Config;
+
+/// A node that is bound to its addresses and does not serve clients yet.
+pub struct Server {
+    pub(crate) node: Node,
+}
+
+impl Server {
+    /// Creates a node and binds all its addresses. Returns an error if the configuration is invalid
+    /// or if a mandatory address cannot be bound.
+    pub fn bind(config: Config) -> io::Result<Self> {
+        Ok(Server { node: Node::bind(config.0)? })
+    }
+
+    /// Lets SIGTERM and SIGINT shut the node down, as in the binary. Also enables crash reports.
+    /// Both affect the whole process, so an embedding program must ask for them.
+    pub fn handle_signals(mut self) -> io::Result<Self> {
+        self.node.handle_signals()?;
+        Ok(self)
+    }
+
+    /// The TCP addresses that are bound, without those of `sentinel-port` and `standalone-port`.
+    pub fn addresses(&self) -> Vec<SocketAddr> {
+        self.node.addresses().clients
+    }
+
+    /// The first TCP address of `sentinel-port`, or else of `sentinel-tls-port`.
+    pub fn sentinel_address(&self) -> Option<SocketAddr> {
+        self.node.addresses().sentinel
+    }
+
+    /// The first TCP address of `standalone-port`, or else of `standalone-tls-port`.
+    pub fn standalone_address(&self) -> Option<SocketAddr> {
+        self.node.addresses().standalone
+    }
+
+    /// The port of the cluster bus. `None` without cluster mode.
+    pub fn bus_port(&self) -> Option<u16> {
+        self.node.addresses().bus_port
+    }
+
+    /// The first TCP address for HTTP. None without `http-port`.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.node.addresses().http
+    }
+
+    /// Serves clients on this thread until a signal or SHUTDOWN. Returns the exit code.
+    pub fn run(mut self) -> io::Result<i32> {
+        self.node.run()
+    }
+
+    /// Like [`Server::run`], for a process that ends afterwards. To save time, the keys are not
+    /// freed.
+    pub(crate) fn run_to_exit(mut self) -> io::Result<i32> {
+        let ended = self.node.run();
+        self.node.core.keyspace.leak_all();
+        ended
+    }
+
+    /// Serves clients on a new thread.
+    ///
+    /// # Panics
+    ///
+    /// Like [`std::thread::spawn`], if the system cannot start a thread.
+    pub fn spawn(self) -> Handle {
+        let addresses = self.node.addresses();
+        let stop_signal = self.node.stop_signal();
+        let thread = worker::spawn_loop(move || self.run()).expect("the system starts a thread");
+
+        Handle { addresses, stop_signal, thread: Some(thread) }
+    }
+}
+
+/// A running node. It stops when this value is dropped.
+pub struct Handle {
+    addresses: Addresses,
+    stop_signal: StopSignal,
+    thread: Option<JoinHandle<io::Result<i32>>>,
+}
+
+impl Handle {
+    /// The TCP addresses that are bound.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.addresses.clients
+    }
+
+    /// The first TCP address of `sentinel-port`, or else of `sentinel-tls-port`.
+    pub fn sentinel_address(&self) -> Option<SocketAddr> {
+        self.addresses.sentinel
+    }
+
+    /// The first TCP address of `standalone-port`, or else of `standalone-tls-port`.
+    pub fn standalone_address(&self) -> Option<SocketAddr> {
+        self.addresses.standalone
+    }
+
+    /// The port of the cluster bus. `None` without cluster mode.
+    pub fn bus_port(&self) -> Option<u16> {
+        self.addresses.bus_port
+    }
+
+    /// The first TCP address for HTTP. None without `http-port`.
+    pub fn http_address(&self) -> Option<SocketAddr> {
+        self.addresses.http
+    }
+
+    /// Stops the node, waits for its end and returns the exit code.
+    pub fn stop(mut self) -> io::Result<i32> {
+        self.end()
+    }
+
+    fn end(&mut self) -> io::Result<i32> {
+        let Some(thread) = self.thread.take() else { return Ok(0) };
+        self.stop_signal.send();
+        thread.join().unwrap_or_else(|_| Err(io::Error::other("the node's thread panicked")))
+    }
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        let _ = self.end();
+    }
+}

@@ -1,0 +1,253 @@
+//! The only module that reads the clocks of the system.
+//!
+//! The time of day may jump in both directions. So it is only for expiry, for logs, and for times
+//! that clients, files or peers see. Every timer runs on [`now_ms`], which is monotonic.
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+#[cfg(any(test, feature = "testing"))]
+use super::simulated;
+
+/// A point in time, on both clocks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Now {
+    /// The time of day, in microseconds since the Unix epoch.
+    pub unix_us: u64,
+    timers_ms: u64,
+}
+
+impl Now {
+    /// Reads both clocks.
+    pub fn read() -> Now {
+        Now { unix_us: unix_us(), timers_ms: now_ms() }
+    }
+
+    /// A point at which both clocks show the same time.
+    pub const fn at(unix_us: u64) -> Now {
+        Now { unix_us, timers_ms: unix_us / 1000 }
+    }
+
+    /// Reads only the clock for timers again, so no further key expires.
+    pub fn with_fresh_timers(self) -> Now {
+        Now { timers_ms: now_ms(), ..self }
+    }
+
+    /// Milliseconds on the clock for timers ([`now_ms`]).
+    #[inline]
+    pub fn ms(self) -> u64 {
+        self.timers_ms
+    }
+
+    /// Seconds on the clock for timers.
+    pub fn seconds(self) -> u64 {
+        self.timers_ms / 1000
+    }
+
+    /// Milliseconds since the Unix epoch.
+    #[inline]
+    pub fn unix_ms(self) -> u64 {
+        self.unix_us / 1000
+    }
+
+    /// Seconds since the Unix epoch.
+    pub fn unix_s(self) -> u64 {
+        self.unix_us / 1_000_000
+    }
+
+    /// The distance of the two clocks. They are read one after the other, so it is rounded.
+    /// Otherwise the shown time of a past event would vary.
+    pub fn skew(self) -> Skew {
+        const STEP_MS: i64 = 100;
+        let exact_ms = self.unix_ms() as i64 - self.timers_ms as i64;
+        Skew((exact_ms + STEP_MS / 2).div_euclid(STEP_MS) * STEP_MS)
+    }
+}
+
+/// By how many milliseconds the time of day is ahead of the clock for timers.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Skew(i64);
+
+impl Skew {
+    /// Converts a time of a timer to the time of day. 0 means "never" on both clocks.
+    pub fn to_unix_ms(self, timer_ms: u64) -> u64 {
+        if timer_ms == 0 { 0 } else { timer_ms.saturating_add_signed(self.0) }
+    }
+
+    /// The reverse of [`Skew::to_unix_ms`].
+    pub fn to_timer_ms(self, unix_ms: u64) -> u64 {
+        Skew(-self.0).to_unix_ms(unix_ms)
+    }
+}
+
+/// Returns the wall clock time, in microseconds since the Unix epoch.
+pub fn unix_us() -> u64 {
+    #[cfg(any(test, feature = "testing"))]
+    if let Some(unix_us) = simulated::unix_us() {
+        return unix_us;
+    }
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |d| d.as_micros() as u64)
+}
+
+/// Returns the wall clock time, in milliseconds since the Unix epoch.
+pub fn unix_ms() -> u64 {
+    unix_us() / 1000
+}
+
+static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+
+/// Returns the time of the monotonic clock, in microseconds since the first call of this function.
+pub fn monotonic_us() -> u64 {
+    let start = *START;
+    (instant() - start).as_micros() as u64
+}
+
+/// Returns the processor time that the process has used, in microseconds.
+pub fn processor_us() -> u64 {
+    #[cfg(any(test, feature = "testing"))]
+    if let Some(ns) = simulated::monotonic_ns() {
+        return ns / 1000;
+    }
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
+    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+}
+
+/// Returns the time of the clock for timers. It is monotonic, and also counts the time in which the
+/// machine is suspended, as leases require. It starts at the time of day, so 0 is long ago.
+pub fn now_ms() -> u64 {
+    static ORIGIN_US: LazyLock<u64> = LazyLock::new(|| unix_us().saturating_sub(since_boot_us()));
+    #[cfg(any(test, feature = "testing"))]
+    if let Some(ns) = simulated::monotonic_ns() {
+        // Years away from the time of day, so that code which mixes the clocks fails.
+        return 1_000_000_000_000 + ns / 1_000_000;
+    }
+    (*ORIGIN_US + since_boot_us()) / 1000
+}
+
+fn since_boot_us() -> u64 {
+    #[cfg(target_os = "linux")]
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    #[cfg(not(target_os = "linux"))]
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::Monotonic);
+    time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1000
+}
+
+/// Returns the time of the monotonic clock, for deadlines.
+pub fn instant() -> Instant {
+    #[cfg(any(test, feature = "testing"))]
+    if let Some(ns) = simulated::monotonic_ns() {
+        return *START + Duration::from_nanos(ns);
+    }
+    Instant::now()
+}
+
+/// A value of the processor's time stamp counter (TSC). Reading it is much faster than reading a
+/// clock, so every command can be timed.
+#[derive(Clone, Copy, Debug)]
+pub struct CycleClock(u64);
+
+static CYCLES: LazyLock<quanta::Clock> = LazyLock::new(quanta::Clock::new);
+
+impl CycleClock {
+    /// Reads the counter.
+    #[inline]
+    pub fn now() -> Self {
+        #[cfg(any(test, feature = "testing"))]
+        if let Some(ns) = simulated::monotonic_ns() {
+            return CycleClock(ns);
+        }
+        CycleClock(CYCLES.raw())
+    }
+
+    /// Returns the nanoseconds from this point to now.
+    #[inline]
+    pub fn elapsed_ns(self) -> u64 {
+        CycleClock::now().ns_since(self)
+    }
+
+    /// Returns the nanoseconds from `earlier` to this point.
+    #[inline]
+    pub fn ns_since(self, earlier: CycleClock) -> u64 {
+        #[cfg(any(test, feature = "testing"))]
+        if simulated::is_active() {
+            return self.0.saturating_sub(earlier.0);
+        }
+        CYCLES.delta_as_nanos(earlier.0, self.0)
+    }
+}
+
+/// Measures commands that run one after another. The end of one command is also the start of the
+/// next, so each command needs only one read of the counter.
+#[derive(Debug, Default)]
+pub struct LapClock(Option<CycleClock>);
+
+impl LapClock {
+    /// Starts a command. Returns its start time: the end of the previous command, or the current
+    /// time after [`LapClock::pause`].
+    #[inline]
+    pub fn start(&mut self) -> CycleClock {
+        self.0.take().unwrap_or_else(CycleClock::now)
+    }
+
+    /// Ends a command at `ended`. The next command starts at the same time.
+    #[inline]
+    pub fn lap(&mut self, ended: CycleClock) {
+        self.0 = Some(ended);
+    }
+
+    /// Call this after other work between two commands. Otherwise that work counts as part of the
+    /// next command.
+    #[inline]
+    pub fn pause(&mut self) {
+        self.0 = None;
+    }
+}
+
+/// A start time on the monotonic clock, for measuring durations.
+#[derive(Clone, Copy, Debug)]
+pub struct Stopwatch(Instant);
+
+impl Stopwatch {
+    /// Starts measuring now.
+    pub fn start() -> Self {
+        Stopwatch(instant())
+    }
+
+    /// Returns the microseconds since the start.
+    pub fn elapsed_us(&self) -> u64 {
+        self.elapsed_ns() / 1000
+    }
+
+    /// Returns the nanoseconds since the start.
+    pub fn elapsed_ns(&self) -> u64 {
+        (instant() - self.0).as_nanos() as u64
+    }
+}
+
+/// Blocks the calling thread for this time.
+pub fn sleep(duration: Duration) {
+    #[cfg(any(test, feature = "testing"))]
+    if simulated::is_active() {
+        return simulated::sleep(duration);
+    }
+    std::thread::sleep(duration);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_step_starts_where_the_previous_step_ended_unless_there_was_a_pause() {
+        let mut laps = LapClock::default();
+        let ended = CycleClock::now();
+        laps.lap(ended);
+        assert_eq!(laps.start().ns_since(ended), 0);
+        laps.lap(ended);
+        laps.pause();
+        while ended.elapsed_ns() == 0 {}
+        assert!(laps.start().ns_since(ended) > 0);
+    }
+}

@@ -1,0 +1,105 @@
+//! Limits and measures the output that waits in the kernel for a peer that does not read.
+
+use std::io;
+use std::net::Shutdown;
+use std::time::Duration;
+
+use super::Socket;
+use crate::io::tuning::socket_bytes;
+use crate::limits::THROTTLED_WRITE_BYTES;
+
+/// The kernel's memory for one write to a Unix socket, in addition to the data.
+const UNIX_WRITE_OVERHEAD_BYTES: usize = 768;
+/// A closed socket with fewer unread bytes is forgotten. A throttled socket stays below this size.
+const DRAINING_BYTES_MIN: usize = 4 * THROTTLED_WRITE_BYTES;
+
+/// Limits the unread output of one socket.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// The output since the last measurement, in bytes.
+    unmeasured_bytes: usize,
+    /// While the socket is throttled: the value that restores its option.
+    restored: Option<usize>,
+}
+
+impl Throttle {
+    /// Counts a write. Returns whether enough was written for a new measurement.
+    pub fn note_write(&mut self, socket: &Socket, bytes: usize) -> bool {
+        let overhead = if socket.tcp().is_none() { UNIX_WRITE_OVERHEAD_BYTES } else { 0 };
+        self.unmeasured_bytes += bytes + overhead;
+        let is_due = self.unmeasured_bytes >= THROTTLED_WRITE_BYTES;
+        if is_due {
+            self.unmeasured_bytes = 0;
+        }
+        is_due
+    }
+
+    /// Makes the kernel report the socket as writable only when nearly all output has left.
+    pub fn tighten(&mut self, socket: &Socket) -> io::Result<()> {
+        if self.restored.is_none() {
+            // The kernel doubles the size of a buffer that a program sets. For TCP, 0 selects the
+            // system's default.
+            let restored = match socket.tcp() {
+                Some(_) => 0,
+                None => socket.stream().system().map_or(Ok(0), |unix| unix.send_buffer_size())? / 2,
+            };
+            set_unsent_limit(socket, 1)?;
+            self.restored = Some(restored);
+        }
+        Ok(())
+    }
+
+    /// Undoes [`Throttle::tighten`].
+    pub fn loosen(&mut self, socket: &Socket) -> io::Result<()> {
+        self.restored.take().map_or(Ok(()), |bytes| set_unsent_limit(socket, bytes))
+    }
+}
+
+/// For TCP, the limit leaves out bytes in flight. So a distant peer that reads keeps its speed.
+fn set_unsent_limit(socket: &Socket, bytes: usize) -> io::Result<()> {
+    let Some(system) = socket.stream().system() else { return Ok(()) };
+    match socket.tcp() {
+        Some(_) => system.set_tcp_notsent_lowat(bytes as u32),
+        None => system.set_send_buffer_size(bytes),
+    }
+}
+
+/// A closed socket whose peer has not read all output. The kernel keeps this output after a close.
+/// So the socket stays open, to measure its memory.
+#[derive(Debug)]
+pub struct Draining {
+    socket: socket2::Socket,
+    bytes: usize,
+}
+
+impl Draining {
+    /// Closes a socket. With `discards`, the peer has no claim to its unread output. Returns `None`
+    /// if little output stays in the kernel.
+    pub fn close(socket: Socket, discards: bool) -> io::Result<Option<Draining>> {
+        let Some(system) = socket.stream().system() else { return Ok(None) };
+        let bytes = socket_bytes(system).output;
+        if discards && bytes > 0 && socket.tcp().is_some() {
+            // A reset frees the output at once. Unix sockets have no reset.
+            return system.set_linger(Some(Duration::ZERO)).map(|()| None);
+        }
+        if bytes < DRAINING_BYTES_MIN {
+            return Ok(None);
+        }
+        let kept = system.try_clone()?;
+        // TLS sends its last message when the socket is dropped.
+        drop(socket);
+        kept.shutdown(Shutdown::Both)?;
+        Ok(Some(Draining { socket: kept, bytes }))
+    }
+
+    /// The unread output at the last measurement.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Measures the socket. Returns whether much output is left.
+    pub fn measure(&mut self) -> bool {
+        self.bytes = socket_bytes(&self.socket).output;
+        self.bytes >= DRAINING_BYTES_MIN
+    }
+}

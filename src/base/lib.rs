@@ -1,0 +1,37 @@
+//! The foundation that every other crate builds on. It has no state of a node, and knows nothing
+//! about keys or commands.
+//!
+//! - [`io`] is the only way to sockets, files, threads and clocks, so that the simulator can
+//!   replace all of them.
+//! - [`resp`] parses requests and encodes replies in RESP2 and RESP3.
+//! - [`slots`] maps keys to hash slots, for both the keyspace and the cluster.
+//! - [`alloc`] installs the allocator and accounts for memory.
+//! - The remaining modules are small building blocks: numbers, hashing, glob patterns, checksums,
+//!   compression and random numbers.
+//!
+//! The feature `testing` adds the simulated I/O and helpers for the tests of other crates. Only
+//! dev-dependencies enable it, so a release binary does not contain that code.
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+#![deny(unsafe_code)]
+
+pub mod alloc;
+pub mod bounds;
+mod command_id;
+pub mod crc64;
+pub mod format;
+pub mod glob;
+mod grisu;
+pub mod hash;
+pub mod io;
+pub mod limits;
+pub mod long_double;
+pub mod lzf;
+pub mod numbers;
+pub mod redact;
+pub mod resp;
+pub mod rng;
+pub mod slots;
+pub mod text;
+pub mod vectors;
+
+pub use command_id::CommandId;

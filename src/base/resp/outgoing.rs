@@ -1,0 +1,243 @@
+//! A connection on which this node is the client of another node.
+//!
+//! Queue requests at any time, also before the connection is complete. Then call
+//! [`Outgoing::poll`] and take the replies, in turns, until `poll` reports no progress. Do so again
+//! after each event of the connection, and in each turn while [`Outgoing::is_resolving`]. A caller
+//! without events blocks with [`Outgoing::wait`] instead. The caller keeps its own timeouts.
+
+use std::io::{self, ErrorKind};
+use std::time::Duration;
+
+use super::write_command;
+use crate::io::net::{Connecting, Established, ReadOutcome, WriteOutcome};
+use crate::limits::{READ_CHUNK_BYTES, REPLY_LINE_BYTES_MAX};
+
+/// An outgoing connection that does not block. After an error it is useless.
+#[derive(Debug)]
+pub struct Outgoing {
+    state: State,
+    /// The requests. Their first `sent` bytes are sent.
+    output: Vec<u8>,
+    sent: usize,
+    /// The replies. Their first `taken` bytes are taken.
+    input: Vec<u8>,
+    taken: usize,
+}
+
+#[derive(Debug)]
+enum State {
+    Connecting(Box<Connecting>),
+    Open(Established),
+}
+
+/// The bytes that one [`Outgoing::poll`] has moved.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traffic {
+    /// Bytes of requests.
+    pub written: usize,
+    /// Bytes of replies.
+    pub read: usize,
+}
+
+impl Traffic {
+    /// Whether there was no progress.
+    pub fn is_none(self) -> bool {
+        self == Traffic::default()
+    }
+}
+
+impl Outgoing {
+    /// The first [`Outgoing::poll`] starts to connect.
+    pub fn new(connecting: Connecting) -> Outgoing {
+        Outgoing::in_state(State::Connecting(Box::new(connecting)))
+    }
+
+    /// Uses a connection that is complete.
+    pub fn over(established: Established) -> Outgoing {
+        Outgoing::in_state(State::Open(established))
+    }
+
+    fn in_state(state: State) -> Outgoing {
+        Outgoing { state, output: Vec::new(), sent: 0, input: Vec::new(), taken: 0 }
+    }
+
+    /// `None` as soon as the connection, with its TLS handshake, is complete.
+    pub fn connecting(&self) -> Option<&Connecting> {
+        match &self.state {
+            State::Connecting(connecting) => Some(connecting),
+            State::Open(_) => None,
+        }
+    }
+
+    /// See [`Connecting::is_resolving`].
+    pub fn is_resolving(&self) -> bool {
+        self.connecting().is_some_and(Connecting::is_resolving)
+    }
+
+    /// Queues a request.
+    pub fn request(&mut self, args: &[&[u8]]) {
+        write_command(self.output(), args.iter().copied());
+    }
+
+    /// The unsent bytes, for appending requests that the caller encodes.
+    pub fn output(&mut self) -> &mut Vec<u8> {
+        self.output.drain(..std::mem::take(&mut self.sent));
+        &mut self.output
+    }
+
+    /// The number of queued bytes that are not sent yet.
+    pub fn unsent(&self) -> usize {
+        self.output.len() - self.sent
+    }
+
+    /// Continues to connect, reads once, and sends what the socket accepts. The end of the
+    /// connection is an error, but only after all input was read.
+    pub fn poll(&mut self) -> io::Result<Traffic> {
+        if let State::Connecting(connecting) = &mut self.state
+            && let Some(established) = connecting.poll()?
+        {
+            self.state = State::Open(established);
+        }
+        let State::Open(Established { socket, .. }) = &mut self.state else {
+            return Ok(Traffic::default());
+        };
+        self.input.drain(..std::mem::take(&mut self.taken));
+        self.input.reserve(READ_CHUNK_BYTES);
+        let read = match socket.read(&mut self.input, READ_CHUNK_BYTES) {
+            ReadOutcome::Bytes(read) => read,
+            ReadOutcome::Nothing => 0,
+            ReadOutcome::Closed(kind) => {
+                return Err(kind.unwrap_or(ErrorKind::UnexpectedEof).into());
+            }
+        };
+        let (outcome, written) = socket.flush(&mut [&self.output[self.sent..]], usize::MAX);
+        self.sent += written;
+        if self.unsent() == 0 {
+            // One request may have been huge.
+            (self.output, self.sent) = (Vec::new(), 0);
+        }
+        match outcome {
+            // After input, the next call returns the error.
+            WriteOutcome::Closed(kind) if read == 0 => Err(kind.into()),
+            _ => Ok(Traffic { written, read }),
+        }
+    }
+
+    /// Blocks until [`Outgoing::poll`] may make progress, at most for `timeout`. Call this only
+    /// after a `poll` without progress.
+    pub fn wait(&self, timeout: Duration) -> io::Result<()> {
+        match &self.state {
+            State::Connecting(connecting) => connecting.wait(timeout),
+            State::Open(open) => open.socket.stream().wait(self.unsent() > 0, timeout),
+        }
+    }
+
+    /// The input that is not taken yet.
+    pub fn input(&self) -> &[u8] {
+        &self.input[self.taken..]
+    }
+
+    /// Takes the first `count` bytes of [`Outgoing::input`].
+    pub fn consume(&mut self, count: usize) {
+        assert!(count <= self.input().len());
+        self.taken += count;
+    }
+
+    /// Takes a reply of one line, such as `+OK` or `-ERR no`, without its line end. Returns `None`
+    /// if the line is incomplete, and `InvalidData` if it is too long.
+    pub fn next_line(&mut self) -> io::Result<Option<&[u8]>> {
+        let Some((line, length)) = first_line(&self.input[self.taken..])? else { return Ok(None) };
+        self.taken += length;
+        Ok(Some(line))
+    }
+
+    /// Takes a bulk string. Returns `None` if it is incomplete. Any other reply is an error, whose
+    /// text is the reply's first line.
+    pub fn next_bulk(&mut self) -> io::Result<Option<&[u8]>> {
+        let input = &self.input[self.taken..];
+        let Some((header, start)) = first_line(input)? else { return Ok(None) };
+        let header = String::from_utf8_lossy(header);
+        let length = header.strip_prefix('$').and_then(|digits| digits.parse::<u32>().ok());
+        let length = length.ok_or_else(|| io::Error::new(ErrorKind::InvalidData, &*header))?;
+        let Some(framed) = input.get(start..start + length as usize + 2) else { return Ok(None) };
+        self.taken += start + framed.len();
+        Ok(Some(&framed[..length as usize]))
+    }
+
+    /// Hands over the connection and the input that is not taken. Unsent requests are lost. Returns
+    /// `None` if the connection is not complete.
+    pub fn into_parts(mut self) -> Option<(Established, Vec<u8>)> {
+        let State::Open(established) = self.state else { return None };
+        self.input.drain(..self.taken);
+        Some((established, self.input))
+    }
+}
+
+/// The first line without its end, and its length with its end.
+fn first_line(input: &[u8]) -> io::Result<Option<(&[u8], usize)>> {
+    match memchr::memchr(b'\n', input) {
+        Some(end) => Ok(Some((input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]), end + 1))),
+        None if input.len() <= REPLY_LINE_BYTES_MAX => Ok(None),
+        None => Err(io::Error::new(ErrorKind::InvalidData, "a line of the reply is too long")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{TcpListener, TcpStream};
+
+    use super::*;
+    use crate::io::net::{Connector, Destination};
+
+    fn poll_until(outgoing: &mut Outgoing, is_done: impl Fn(&Outgoing) -> bool) -> io::Result<()> {
+        while !is_done(outgoing) {
+            if outgoing.poll()?.is_none() && !is_done(outgoing) {
+                outgoing.wait(Duration::from_secs(60))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A connection that has sent PING, and its other end.
+    fn pair() -> (Outgoing, TcpStream) {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let to = Destination { host: "127.0.0.1".into(), port, ..Destination::default() };
+        let mut outgoing = Outgoing::new(Connector::default().connect(to, None));
+        outgoing.request(&[b"PING"]);
+        poll_until(&mut outgoing, |it| it.unsent() == 0).unwrap();
+        let (mut other, mut request) = (listener.accept().unwrap().0, [0; 14]);
+        other.read_exact(&mut request).unwrap();
+        assert_eq!(&request, b"*1\r\n$4\r\nPING\r\n");
+        (outgoing, other)
+    }
+
+    #[test]
+    fn replies_are_taken_when_complete_and_the_rest_is_handed_over() {
+        let (mut outgoing, mut other) = pair();
+        other.write_all(b"+PONG\r\n$4\r\na\r\n").unwrap();
+        poll_until(&mut outgoing, |it| it.input().len() == 14).unwrap();
+        assert_eq!(outgoing.next_line().unwrap().unwrap(), b"+PONG");
+        assert_eq!(outgoing.next_bulk().unwrap(), None);
+        other.write_all(b"b\r\nrest").unwrap();
+        drop(other);
+        let end = poll_until(&mut outgoing, |_| false).unwrap_err();
+        assert_eq!(end.kind(), ErrorKind::UnexpectedEof);
+        assert_eq!(outgoing.next_bulk().unwrap().unwrap(), b"a\r\nb");
+        assert_eq!(outgoing.next_line().unwrap(), None);
+        assert_eq!(outgoing.into_parts().unwrap().1, b"rest");
+    }
+
+    #[test]
+    fn unexpected_replies_and_endless_lines_are_errors() {
+        let (mut outgoing, mut other) = pair();
+        other
+            .write_all(&[&b"-ERR no\r\n"[..], &[b'+'; REPLY_LINE_BYTES_MAX + 1]].concat())
+            .unwrap();
+        poll_until(&mut outgoing, |it| it.input().len() == REPLY_LINE_BYTES_MAX + 10).unwrap();
+        assert_eq!(outgoing.next_bulk().unwrap_err().to_string(), "-ERR no");
+        outgoing.consume(9);
+        assert_eq!(outgoing.next_line().unwrap_err().kind(), ErrorKind::InvalidData);
+    }
+}

@@ -1,0 +1,111 @@
+//! Reads the messages and greetings of peers, which are not trusted. A field names its check in a
+//! `serde` attribute. `base/bounds.rs` has the checks for numbers.
+
+use base::bounds::Bounds;
+use base::format;
+use serde::de::{DeserializeOwned, IgnoredAny, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
+
+use crate::protocol::{Cluster, NodeId, SlotSet};
+
+/// A report counts with at most this many arrivals. Each set of slots takes 2 KiB of memory, even
+/// if its text is short.
+const ARRIVALS_MAX: usize = 1024;
+
+/// Returns the value in a text of the node `sender`. Counts and logs a text that cannot be read.
+pub(super) fn read<T: DeserializeOwned>(
+    text: &[u8],
+    sender: NodeId,
+    cluster: &mut Cluster,
+    now_ms: u64,
+) -> Option<T> {
+    let error = match format::decode_within(text, Bounds::at(cluster.unix_ms(now_ms))) {
+        Ok((value, _)) => return Some(value),
+        Err(error) => error,
+    };
+    cluster.peers.note_unreadable(sender, &error, now_ms, &mut cluster.out);
+    None
+}
+
+/// A text that fits into one line of INFO or of the server log.
+#[derive(Deserialize)]
+struct Line(#[serde(deserialize_with = "format::line")] String);
+
+pub(super) fn lines<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+    Ok(Vec::deserialize(input)?.into_iter().map(|Line(text)| text).collect())
+}
+
+pub(super) fn optional_line<'de, D: Deserializer<'de>>(
+    input: D,
+) -> Result<Option<String>, D::Error> {
+    Ok(Option::deserialize(input)?.map(|Line(text)| text))
+}
+
+pub(super) fn key_with_figure<'de, D: Deserializer<'de>>(
+    input: D,
+) -> Result<Option<(String, u64)>, D::Error> {
+    Ok(Option::deserialize(input)?.map(|(Line(name), figure)| (name, figure)))
+}
+
+/// Reads the first [`ARRIVALS_MAX`] arrivals, and skips the others.
+pub(super) fn arrivals<'de, D: Deserializer<'de>>(
+    input: D,
+) -> Result<Vec<(NodeId, SlotSet)>, D::Error> {
+    input.deserialize_seq(Arrivals)
+}
+
+struct Arrivals;
+
+impl<'de> Visitor<'de> for Arrivals {
+    type Value = Vec<(NodeId, SlotSet)>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a list of arrivals")
+    }
+
+    fn visit_seq<List: SeqAccess<'de>>(self, mut list: List) -> Result<Self::Value, List::Error> {
+        let mut arrivals = Vec::new();
+        while arrivals.len() < ARRIVALS_MAX {
+            let Some(arrival) = list.next_element()? else { return Ok(arrivals) };
+            arrivals.push(arrival);
+        }
+        while list.next_element::<IgnoredAny>()?.is_some() {}
+        Ok(arrivals)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::slots::Slot;
+
+    use super::*;
+    use crate::autopilot::{Facts, Measured, Status};
+    use crate::planner::SlotUse;
+
+    #[test]
+    fn a_report_has_single_lines_small_figures_and_few_arrivals() {
+        let facts = |text: &str, bytes, count| {
+            let arrival = (NodeId::parse(&[b'a'; 40]).unwrap(), SlotSet::from_iter([Slot(5)]));
+            let measured = Measured {
+                slots: vec![SlotUse { slot: Slot(5), bytes, load: bytes }],
+                biggest_key: Some((text.into(), 1)),
+                hottest_key: Some((text.into(), 2)),
+                arrivals: vec![arrival; count],
+                ..Measured::default()
+            };
+            Facts { failure: Some(text.into()), measured: Some(measured), ..Facts::default() }
+        };
+        let sent = format::encode(&facts("a\nb", u64::MAX, ARRIVALS_MAX + 2));
+        assert_eq!(format::decode(&sent), Ok(facts("a b", 1 << 42, ARRIVALS_MAX)));
+    }
+
+    #[test]
+    fn a_status_has_single_lines() {
+        let status = |text: &str| Status {
+            reason: text.into(),
+            warnings: vec![text.into()],
+            ..Status::default()
+        };
+        assert_eq!(format::decode(&format::encode(&status("a\nb"))), Ok(status("a b")));
+    }
+}

@@ -1,0 +1,86 @@
+//! Warnings about nodes that are set up differently. After a failover or a move of slots,
+//! clients would get other behaviour or other rights.
+
+use std::collections::BTreeMap;
+use std::fmt::Write;
+
+use base::format;
+use serde::{Deserialize, Serialize};
+
+/// The limits of the work and of the text that reports can cause.
+const ITEMS_MAX: usize = 64;
+const WARNINGS_MAX: usize = 32;
+const SHOWN_VALUES_MAX: usize = 4;
+const SHOWN_CHARS_MAX: usize = 64;
+
+/// What should be equal on all nodes, as words of the form `name=value`. A node leaves out the
+/// names that do not apply to it. A setup is one text, so two equal setups cost one comparison.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Setup {
+    #[serde(deserialize_with = "format::line")]
+    text: String,
+}
+
+impl Setup {
+    /// All nodes and all clients of the autopilot's status may see `value`, so it must not be a
+    /// secret. It must not contain spaces.
+    pub fn add(&mut self, name: &str, value: impl std::fmt::Display) {
+        write!(self.text, "{name}={value} ").expect("a string takes any text");
+    }
+
+    fn items(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.text.split(' ').take(ITEMS_MAX).filter_map(|item| item.split_once('='))
+    }
+}
+
+/// The nodes that have the same setup or the same value.
+#[derive(Clone, Copy)]
+struct Holders<'a> {
+    count: usize,
+    example: &'a str,
+}
+
+/// One sentence for each name with several values. `nodes` has the name and the setup of each node.
+pub(super) fn warnings<'a>(nodes: impl Iterator<Item = (&'a str, &'a Setup)>) -> Vec<String> {
+    let mut setups: BTreeMap<&Setup, Holders<'_>> = BTreeMap::new();
+    for (example, setup) in nodes {
+        setups.entry(setup).or_insert(Holders { count: 0, example }).count += 1;
+    }
+    let mut items: BTreeMap<&str, BTreeMap<&str, Holders<'_>>> = BTreeMap::new();
+    for (setup, holders) in setups {
+        for (name, value) in setup.items() {
+            let values = items.entry(name).or_default();
+            values.entry(value).or_insert(Holders { count: 0, ..holders }).count += holders.count;
+        }
+    }
+    let differing = items.into_iter().filter(|(_, values)| values.len() > 1);
+    differing.take(WARNINGS_MAX).map(|(name, values)| sentence(name, values)).collect()
+}
+
+/// The rarest value comes first, because it is probably the wrong one.
+fn sentence(name: &str, values: BTreeMap<&str, Holders<'_>>) -> String {
+    let mut values: Vec<_> = values.into_iter().collect();
+    values.sort_by_key(|(_, holders)| holders.count);
+    let describe = |(value, Holders { count, example }): &(&str, Holders<'_>)| match count {
+        1 => format!("\"{value:.SHOWN_CHARS_MAX$}\" on {example}"),
+        _ => format!("\"{value:.SHOWN_CHARS_MAX$}\" on {example} and {} more", count - 1),
+    };
+    let mut parts: Vec<String> = values.iter().take(SHOWN_VALUES_MAX).map(describe).collect();
+    if values.len() > SHOWN_VALUES_MAX {
+        parts.push("and other values".into());
+    }
+    format!("The nodes differ in {name:.SHOWN_CHARS_MAX$}: {}.", parts.join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_warning_names_the_rarest_value_first_and_ignores_missing_ones() {
+        let texts = ["a=1 b=1 c=", "a=1 c=", "a=2 b=1 c=", "a=1 b=1 c="];
+        let setups = texts.map(|text| Setup { text: text.into() });
+        let found = warnings(["w", "x", "y", "z"].into_iter().zip(&setups));
+        assert_eq!(found, [r#"The nodes differ in a: "2" on y, "1" on w and 2 more."#]);
+    }
+}

@@ -1,0 +1,158 @@
+//! Picks the slots that a shard gives away. Most slots are *light*, and go as a range from one end.
+//! A few *heavy* slots would make such a range too coarse, so they go singly.
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+
+use base::slots::Slot;
+
+/// A heavy slot has this many times the mean weight, and this percentage of its shard.
+const HEAVY: (i64, i64) = (8, 2);
+/// Light slots with less than this part of the weight do not help to even it out.
+const FILLER_PART: i64 = 10;
+
+type Weighted = (Slot, i64);
+
+/// What one taker needs from the giver.
+pub(super) struct Request<'a> {
+    pub(super) amount: i64,
+    /// The difference between the deviations of both. A move must be smaller to be any good. `None`
+    /// if the giver must lose all slots.
+    pub(super) gap: Option<i64>,
+    pub(super) may_move: &'a dyn Fn(Slot) -> bool,
+    /// Whether the taker has the slot before [`Stock::first`].
+    pub(super) from_front: bool,
+    /// Whether the taker has no slots yet.
+    pub(super) is_first: bool,
+}
+
+impl Request<'_> {
+    /// Whether a further slot brings `taken` nearer to the amount. The first slot may overshoot.
+    fn accepts(&self, taken: i64, weight: i64) -> bool {
+        let middle = 2 * taken + weight;
+        (middle < 2 * self.amount || taken == 0) && self.gap.is_none_or(|gap| middle < gap)
+    }
+}
+
+/// The slots that a giver still has.
+pub(super) struct Stock {
+    /// The heaviest is first.
+    heavy: Vec<Weighted>,
+    /// In the order of the slots.
+    light: VecDeque<Weighted>,
+    light_weight: i64,
+}
+
+fn sum(slots: &[Weighted]) -> i64 {
+    slots.iter().map(|(_, weight)| weight).sum()
+}
+
+impl Stock {
+    pub(super) fn new(slots: Vec<Weighted>) -> Stock {
+        let total = sum(&slots);
+        let limit = (total / slots.len().max(1) as i64 * HEAVY.0).max(total / 100 * HEAVY.1);
+        let (mut heavy, light): (Vec<_>, Vec<_>) = slots.into_iter().partition(|it| it.1 > limit);
+        heavy.sort_by_key(|&(_, weight)| Reverse(weight));
+        Stock { heavy, light_weight: sum(&light), light: light.into() }
+    }
+
+    pub(super) fn weight(&self) -> i64 {
+        sum(&self.heavy) + self.light_weight
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.heavy.is_empty() && self.light.is_empty()
+    }
+
+    /// The first light slot.
+    pub(super) fn first(&self) -> Option<Slot> {
+        self.light.front().map(|&(slot, _)| slot)
+    }
+
+    pub(super) fn take_all(&mut self) -> Vec<Slot> {
+        self.light_weight = 0;
+        self.heavy.drain(..).chain(self.light.drain(..)).map(|(slot, _)| slot).collect()
+    }
+
+    /// Takes heavy and light slots in the proportion in which the giver has them. So the taker also
+    /// gets its part of the slots that are still empty.
+    pub(super) fn take(&mut self, request: &Request<'_>) -> Vec<Slot> {
+        let whole = i128::from(self.weight().max(1));
+        let part = |of: i64, amount: i64| (i128::from(of) * i128::from(amount) / whole) as i64;
+        let is_filler = self.light_weight < self.weight() / FILLER_PART;
+        let mut slots = self.take_heavy(request, part(sum(&self.heavy), request.amount));
+        if slots.is_empty() && is_filler {
+            let helps =
+                |&(slot, weight): &Weighted| request.accepts(0, weight) && (request.may_move)(slot);
+            let lightest = self.heavy.iter().rposition(helps);
+            slots.extend(lightest.map(|at| self.heavy.remove(at)));
+        }
+        let mut taken = sum(&slots);
+        let light = if is_filler {
+            let amount = if request.is_first { request.amount.max(taken) } else { taken };
+            let mut left = part(self.light.len() as i64, amount).max(request.is_first.into());
+            self.take_light(request, |_| {
+                left -= 1;
+                left >= 0
+            })
+        } else {
+            self.take_light(request, |weight| {
+                let is_accepted = request.accepts(taken, weight);
+                taken += if is_accepted { weight } else { 0 };
+                is_accepted
+            })
+        };
+        // Empty slots alone even nothing out.
+        if sum(&slots) + sum(&light) == 0 && !request.is_first && request.gap.is_some() {
+            self.put_back(light, request);
+        } else {
+            self.light_weight -= sum(&light);
+            slots.extend(light);
+        }
+        slots.into_iter().map(|(slot, _)| slot).collect()
+    }
+
+    fn take_heavy(&mut self, request: &Request<'_>, amount: i64) -> Vec<Weighted> {
+        let mut taken = 0;
+        let moves = |&mut (slot, weight): &mut Weighted| {
+            let fits = taken + weight / 2 < amount && request.accepts(taken, weight);
+            let moves = fits && (request.may_move)(slot);
+            taken += if moves { weight } else { 0 };
+            moves
+        };
+        self.heavy.extract_if(.., moves).collect()
+    }
+
+    /// Takes slots from one end, as long as `accepts` accepts their weights.
+    fn take_light(
+        &mut self,
+        request: &Request<'_>,
+        mut accepts: impl FnMut(i64) -> bool,
+    ) -> Vec<Weighted> {
+        let (mut taken, mut kept) = (Vec::new(), Vec::new());
+        while let Some(next @ (slot, weight)) =
+            if request.from_front { self.light.pop_front() } else { self.light.pop_back() }
+        {
+            if !(request.may_move)(slot) {
+                kept.push(next);
+            } else if accepts(weight) {
+                taken.push(next);
+            } else {
+                kept.push(next);
+                break;
+            }
+        }
+        self.put_back(kept, request);
+        taken
+    }
+
+    fn put_back(&mut self, slots: Vec<Weighted>, request: &Request<'_>) {
+        for slot in slots.into_iter().rev() {
+            if request.from_front {
+                self.light.push_front(slot)
+            } else {
+                self.light.push_back(slot)
+            }
+        }
+    }
+}

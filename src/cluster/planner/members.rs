@@ -1,0 +1,276 @@
+//! Which nodes are in which shard. A shard gets a new node before it gives up an old one, and it
+//! gives up one node at a time. So it never has fewer copies than before.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use consensus::shard::VOTERS_MIN;
+
+use super::layout::{Layout, Shard};
+use super::{Action, Index, Plan, Shape};
+
+pub(super) fn plan(layout: &Layout<'_>, plan: &mut Plan) {
+    let mut spares = free_spares(layout);
+    if !layout.is_manual() {
+        fill_shards(layout, &mut spares, plan);
+    }
+    let mut has_failover = false;
+    for shard in &layout.shards {
+        if shard.is_dissolving {
+            dissolve(layout, shard, plan);
+        } else if !layout[shard.primary()].is_leaving {
+            release_replica(layout, shard, plan);
+        } else if !has_failover {
+            // Two elections at once can split the votes.
+            has_failover = hand_over(layout, shard, plan);
+        }
+    }
+    for (spare, node) in layout.spares.iter().map(|&spare| (spare, &layout[spare])) {
+        // An orphan may have the last copy of slots whose owner the planner has never known.
+        if node.is_orphan && (node.is_leaving || !layout.is_manual()) && layout.has_all_slots() {
+            let reason =
+                format!("{} becomes a spare, because its primary is forgotten.", node.name);
+            plan.add(spare, Action::Detach {}, reason);
+        } else if node.is_leaving && node.is_up() && !node.is_busy && !node.has_data {
+            dismiss(layout, spare, plan);
+        } else if node.is_leaving {
+            plan.wait(format!("{} removes its keys", node.name));
+        }
+    }
+    if plan.steps.is_empty() && !layout.is_manual() {
+        form_shards(layout, &spares, plan);
+        lend_replica(layout, plan);
+    }
+    if plan.steps.is_empty() && matches!(layout.view.policy.shape, Shape::Shards { .. }) {
+        warn_of_short_shards(layout, plan);
+    }
+}
+
+/// Forgets a leaving spare, unless it can help another shard to end. The nodes that stay may all be
+/// needed where they are.
+fn dismiss(layout: &Layout<'_>, spare: Index, plan: &mut Plan) {
+    match layout.unable_to_end().next() {
+        Some(shard) if !layout.is_manual() => {
+            let why = "that shard needs a replica to give its slots away";
+            add_replica(layout, spare, shard.primary(), why, plan);
+        }
+        _ => plan.add(spare, Action::Forget {}, format!("{} has left.", layout[spare].name)),
+    }
+}
+
+fn warn_of_short_shards(layout: &Layout<'_>, plan: &mut Plan) {
+    let is_short = |shard: &&Shard| {
+        layout.has_slots(shard)
+            && shard.nodes.iter().filter(|&&it| !layout[it].is_gone()).count() < layout.size
+    };
+    if let count @ 1.. = layout.lasting().filter(is_short).chain(layout.unable_to_end()).count() {
+        plan.warnings.push(format!("Shards that lack a replica: {count}. Start another node."));
+    }
+    let is_pair = |shard: &Shard| layout.staying_in(shard).count() == 2;
+    if layout.shards.len() < VOTERS_MIN && layout.view.is_calm && layout.lasting().any(is_pair) {
+        plan.warnings.push(
+            "A shard cannot fail over by itself. That needs three shards, or three nodes in \
+             the shard."
+                .into(),
+        );
+    }
+}
+
+/// Returns a sentence if too few nodes would stay.
+pub(super) fn check_remaining_nodes(layout: &Layout<'_>) -> Result<(), String> {
+    let (staying, needed) = (layout.staying, layout.view.policy.acks + 1);
+    let mut with_slots = layout.shards.iter().filter(|shard| layout.has_slots(shard));
+    if staying < needed {
+        Err(format!("A shard needs {needed} nodes, and only {staying} would stay."))
+    } else if with_slots.all(|shard| shard.is_dissolving) {
+        Err("No shard would stay.".into())
+    } else {
+        Ok(())
+    }
+}
+
+/// The spares that can become replicas. A node that has returned with an empty volume is meant for
+/// the shard of its former self. So it stays free until that shard has a primary.
+pub(super) fn free_spares(layout: &Layout<'_>) -> Vec<Index> {
+    let headless = layout.shards.iter().filter(|it| layout.has_slots(it));
+    let headless = headless.filter(|shard| !layout[shard.primary()].is_up());
+    let awaited: BTreeSet<Index> =
+        headless.flat_map(|it| &it.nodes).filter_map(|&node| layout[node].replaced_by).collect();
+    let is_free = |&index: &Index| {
+        let node = &layout[index];
+        let is_blank = !node.has_data && !node.is_busy && !node.is_orphan;
+        node.is_up() && node.stays() && is_blank && !awaited.contains(&index)
+    };
+    layout.spares.iter().copied().filter(is_free).collect()
+}
+
+pub(super) fn add_replica(
+    layout: &Layout<'_>,
+    replica: Index,
+    primary: Index,
+    why: &str,
+    plan: &mut Plan,
+) {
+    let (name, primary_name) = (&layout[replica].name, &layout[primary].name);
+    let reason = format!("{name} becomes a replica of {primary_name}, because {why}.");
+    plan.add(replica, Action::Replicate { primary }, reason);
+}
+
+/// Gives spares to the shards that lack nodes: one to each in turn, and first to those with slots.
+fn fill_shards(layout: &Layout<'_>, spares: &mut Vec<Index>, plan: &mut Plan) {
+    let size = layout.size_max();
+    let mut vacancies: Vec<(bool, usize, &Shard)> = Vec::new();
+    // A shard that ends must commit its moves. Its nodes become spares afterwards.
+    for shard in layout.unable_to_end() {
+        vacancies.extend(std::iter::repeat_n((false, 0, shard), layout.missing_to_commit(shard)));
+    }
+    for shard in layout.lasting() {
+        let counts = layout.staying_in(shard).count()..size;
+        vacancies.extend(counts.map(|count| (!layout.has_slots(shard), count, shard)));
+    }
+    vacancies.sort_by_key(|&(is_empty, count, _)| (is_empty, count));
+    // The spares of each domain, and the domains that each shard has got.
+    let mut free: BTreeMap<usize, BTreeSet<Index>> = BTreeMap::new();
+    for &spare in spares.iter() {
+        free.entry(layout[spare].domain).or_default().insert(spare);
+    }
+    let mut added: BTreeMap<Index, Vec<usize>> = BTreeMap::new();
+    for (.., shard) in vacancies {
+        let primary = shard.primary();
+        let added = added.entry(primary).or_default();
+        let cost = |&spare: &Index| {
+            let domain = layout[spare].domain;
+            layout.count_in(shard, domain) + added.iter().filter(|&&it| it == domain).count()
+        };
+        let is_free =
+            |spare: &Index| free.get(&layout[*spare].domain).is_some_and(|it| it.contains(spare));
+        let returned =
+            shard.nodes.iter().filter_map(|&old| layout[old].replaced_by).filter(is_free);
+        // One of these domains is new to the shard, if any is.
+        let firsts = free.values().filter_map(|it| it.first().copied()).take(size);
+        let Some(spare) = returned.min_by_key(cost).or_else(|| firsts.min_by_key(cost)) else {
+            break;
+        };
+        let domain = layout[spare].domain;
+        if free.get_mut(&domain).is_some_and(|it| it.remove(&spare) && it.is_empty()) {
+            free.remove(&domain);
+        }
+        added.push(domain);
+        let why = if size > layout.size {
+            "a third node lets it fail over"
+        } else {
+            "the shard lacks one"
+        };
+        add_replica(layout, spare, primary, why, plan);
+    }
+    spares.retain(|spare| free.get(&layout[*spare].domain).is_some_and(|it| it.contains(spare)));
+}
+
+/// Makes new shards of the spares. Without replicas, a spare is a shard already.
+fn form_shards(layout: &Layout<'_>, spares: &[Index], plan: &mut Plan) {
+    let missing = layout.wanted_shards.saturating_sub(layout.shards.len());
+    let count = missing.min(spares.len() / layout.size);
+    if count == 0 || layout.size == 1 {
+        return;
+    }
+    if !layout.view.is_calm {
+        return plan.wait("nodes are joining or failing".into());
+    }
+    let domains: Vec<usize> = spares.iter().map(|&spare| layout[spare].domain).collect();
+    let groups = super::founding::group(&domains, count, layout.size, layout.primaries_by_domain());
+    for group in groups {
+        for &replica in &group[1..] {
+            let why = "the spare nodes are enough for a new shard";
+            add_replica(layout, spares[replica], spares[group[0]], why, plan);
+        }
+    }
+}
+
+/// Without spares, the poorest shard gets a replica of a shard that has two nodes more.
+/// A leaving node still has its copy, so no other shard gives up a copy for it.
+fn lend_replica(layout: &Layout<'_>, plan: &mut Plan) {
+    let count = |shard: &&Shard| layout.staying_in(shard).count();
+    let copies = |shard: &&Shard| shard.nodes.iter().filter(|&&it| !layout[it].is_gone()).count();
+    let shards = layout.lasting().filter(|shard| layout.has_slots(shard));
+    let all_work = |shard: &&Shard| shard.nodes.iter().all(|&node| layout[node].is_up());
+    let poorest = layout.unable_to_end().chain(shards.clone()).min_by_key(copies);
+    let (Some(poor), Some(rich)) = (poorest, shards.filter(all_work).max_by_key(count)) else {
+        return;
+    };
+    let can_spare = count(&rich) >= copies(&poor) + 2 && count(&rich) > layout.view.policy.acks + 1;
+    let others_work =
+        |&it: &Index| rich.nodes.iter().all(|&node| node == it || layout[node].works());
+    let replicas = rich.replicas().filter(|&it| layout[it].stays()).filter(others_work);
+    let replica = replicas.min_by_key(|&it| layout.count_in(poor, layout[it].domain));
+    if let Some(replica) = replica
+        && can_spare
+        && copies(&poor) < layout.size
+    {
+        add_replica(layout, replica, poor.primary(), "that shard has far fewer", plan);
+    }
+}
+
+/// Makes spares of the nodes of a shard that has given all its slots away.
+fn dissolve(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
+    let primary = &layout[shard.primary()];
+    if primary.has_slots() || primary.is_busy || !(primary.is_up() || primary.is_gone()) {
+        return;
+    }
+    for &node in shard.nodes.iter().filter(|&&node| layout[node].is_up()) {
+        let reason = format!("{} becomes a spare, because its shard ends.", layout[node].name);
+        plan.add(node, Action::Detach {}, reason);
+    }
+}
+
+/// Lets a replica go that leaves or that the shard has too many.
+fn release_replica(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) {
+    let replicas = shard.replicas().filter(|&node| layout[node].is_up());
+    let (node, why) = match replicas.clone().find(|&node| layout[node].is_leaving) {
+        Some(leaver) => (Some(leaver), "it leaves"),
+        None if layout.is_manual() || layout.staying_in(shard).count() <= layout.size_max() => {
+            return;
+        }
+        None => (most_needless(layout, shard), "the shard has more replicas than it needs"),
+    };
+    let Some(node) = node else { return };
+    let name = &layout[node].name;
+    if layout[shard.primary()].is_up() && layout.is_complete_without(shard, Some(node)) {
+        plan.add(node, Action::Detach {}, format!("{name} becomes a spare, because {why}."));
+    } else {
+        plan.wait(format!("the shard of {name} needs another replica in sync"));
+    }
+}
+
+/// The replica whose domain the shard has most often, and a shard that lacks a node least often.
+fn most_needless(layout: &Layout<'_>, shard: &Shard) -> Option<Index> {
+    let short: Vec<&Shard> =
+        layout.lasting().filter(|it| layout.staying_in(it).count() < layout.size).collect();
+    shard.replicas().filter(|&node| layout[node].is_up()).max_by_key(|&node| {
+        let domain = layout[node].domain;
+        let elsewhere = short.iter().map(|other| layout.count_in(other, domain)).min();
+        let spares = layout.spares.iter().filter(|&&it| layout[it].domain == domain).count();
+        let is_awaited = layout.shards.len() < layout.wanted_shards;
+        let elsewhere = elsewhere.unwrap_or(if is_awaited { spares } else { 0 });
+        layout.count_in(shard, domain) as i64 - elsewhere as i64
+    })
+}
+
+/// Replaces a primary that leaves. Returns whether a failover runs.
+fn hand_over(layout: &Layout<'_>, shard: &Shard, plan: &mut Plan) -> bool {
+    let primary = &layout[shard.primary()];
+    if shard.nodes.iter().any(|&node| layout[node].is_busy) {
+        return true;
+    }
+    let primaries = layout.primaries_by_domain();
+    let able = layout.staying_in(shard).filter(|&it| layout[it].works() && layout[it].may_lead);
+    let best = able.max_by_key(|&it| (Reverse(primaries[layout[it].domain]), layout[it].position));
+    match best {
+        Some(best) if layout.is_complete_without(shard, None) => {
+            let (name, leaver) = (&layout[best].name, &primary.name);
+            let reason = format!("{name} takes over, because {leaver} leaves.");
+            plan.add(best, Action::Failover { is_forced: false }, reason);
+        }
+        _ => plan.wait(format!("the shard of {} needs another replica in sync", primary.name)),
+    }
+    best.is_some() && layout.is_complete_without(shard, None)
+}

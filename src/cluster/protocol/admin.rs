@@ -1,0 +1,523 @@
+//! The operations of an operator and of the autopilot: mostly the subcommands of CLUSTER. Each
+//! operation checks everything before it changes anything. This file defines all error messages for
+//! refused operations, with Redis's wording.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use base::slots::{Slot, all_slots};
+use base::text::error_text;
+use consensus::slot_map::{Command, Keys, Reason, Refusal, Slots};
+
+use crate::protocol::slot_states::{span_of, to_set, to_slots};
+use crate::protocol::wire::message::Message;
+use crate::protocol::{
+    Cluster, Env, Epoch, KeyState, NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, Todo,
+};
+
+/// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AdminError {
+    InvalidSlot,
+    EndBeforeStart(Slot, Slot),
+    /// The slot already has an owner.
+    SlotBusy(Slot),
+    SlotUnassigned(Slot),
+    SlotTwice(Slot),
+    /// TRIMSLOTS names a slot whose keys are in use.
+    SlotServed(Slot),
+    /// SETSLOT on a replica.
+    SetSlotOnReplica,
+    /// SETSLOT on a primary that has no term.
+    NoTerm,
+    /// SETSLOT for a slot of an atomic migration.
+    MovingWhole(Slot),
+    /// The last move of the slot ends by itself in a moment. The caller may wait, and try again.
+    Unsettled(Slot),
+    /// ADDSLOTS on a replica.
+    AddSlotsOnReplica,
+    NotOwner(Slot),
+    OwnerAlready(Slot),
+    /// The source or target of a slot migration is unknown. Holds the id as the user wrote it.
+    UnknownPeer(Box<[u8]>),
+    /// The target node is a replica, which cannot own slots.
+    TargetNotPrimary,
+    /// The other end of a slot migration is this node. Clients would be sent here again and again.
+    TargetIsMyself,
+    /// The slot still has keys on this node, so it cannot be given to another node.
+    HoldsKeys(Slot),
+    /// The node is unknown. Holds the id as the user wrote it.
+    UnknownNode(Box<[u8]>),
+    /// MEET with an invalid address. Holds the address as the user wrote it.
+    InvalidAddress {
+        ip: Box<[u8]>,
+        port: Box<[u8]>,
+    },
+    FlushNeedsEmpty,
+    ResetNeedsEmpty,
+    ForgetMyself,
+    ForgetMyPrimary,
+    ForgetAfterElection,
+    NotAPrimary,
+    ReplicateMyself,
+    ReplicateReplica,
+    ReplicateNeedsEmpty,
+    FailoverOnPrimary,
+    FailoverOfUnknown,
+    FailoverOfFailed,
+    InvalidEpoch(i64),
+    EpochNeedsSingleNode,
+    EpochAlreadySet,
+}
+
+impl fmt::Display for AdminError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::InvalidSlot => f.write_str("Invalid or out of range slot"),
+            Self::SetSlotOnReplica => f.write_str("Please use SETSLOT only with masters."),
+            Self::NoTerm => f.write_str("The shard is electing its primary. Try again later."),
+            Self::TargetNotPrimary => f.write_str("Target node is not a master"),
+            Self::TargetIsMyself => f.write_str("Target node is myself"),
+            Self::FlushNeedsEmpty => f.write_str("DB must be empty to perform CLUSTER FLUSHSLOTS."),
+            Self::ResetNeedsEmpty => {
+                f.write_str("CLUSTER RESET can't be called with master nodes containing keys")
+            }
+            Self::ForgetMyself => f.write_str("I tried hard but I can't forget myself..."),
+            Self::ForgetMyPrimary => f.write_str("Can't forget my master!"),
+            Self::ForgetAfterElection => f.write_str(
+                "Can't forget my master! The election no longer waits for it. Try again later.",
+            ),
+            Self::NotAPrimary => f.write_str("The specified node is not a master"),
+            Self::ReplicateMyself => f.write_str("Can't replicate myself"),
+            Self::ReplicateReplica => f.write_str("I can only replicate a master, not a replica."),
+            Self::ReplicateNeedsEmpty => {
+                f.write_str("To set a master the node must be empty and without assigned slots.")
+            }
+            Self::FailoverOnPrimary => f.write_str("You should send CLUSTER FAILOVER to a replica"),
+            Self::FailoverOfUnknown => f.write_str("I'm a replica but my master is unknown to me"),
+            Self::FailoverOfFailed => {
+                f.write_str("Master is down or failed, please use CLUSTER FAILOVER FORCE")
+            }
+            Self::EpochNeedsSingleNode => f.write_str(
+                "The user can assign a config epoch only when the node does not know any other \
+                 node.",
+            ),
+            Self::EpochAlreadySet => f.write_str("Node config epoch is already non-zero"),
+            Self::EndBeforeStart(Slot(start), Slot(end)) => {
+                let words = "is greater than end slot number";
+                write!(f, "start slot number {start} {words} {end}")
+            }
+            Self::SlotBusy(Slot(slot)) => write!(f, "Slot {slot} is already busy"),
+            Self::SlotUnassigned(Slot(slot)) => write!(f, "Slot {slot} is already unassigned"),
+            Self::SlotTwice(Slot(slot)) => write!(f, "Slot {slot} specified multiple times"),
+            Self::SlotServed(Slot(slot)) => write!(f, "the slot {slot} is served by this node"),
+            Self::MovingWhole(Slot(slot)) => {
+                write!(f, "An atomic migration of slot {slot} is still in progress")
+            }
+            Self::Unsettled(Slot(slot)) => {
+                write!(f, "The last move of slot {slot} has not ended yet. Try again later.")
+            }
+            Self::AddSlotsOnReplica => f.write_str("Please use ADDSLOTS only with masters."),
+            Self::NotOwner(Slot(slot)) => write!(f, "I'm not the owner of hash slot {slot}"),
+            Self::OwnerAlready(Slot(slot)) => {
+                write!(f, "I'm already the owner of hash slot {slot}")
+            }
+            Self::HoldsKeys(Slot(slot)) => write!(
+                f,
+                "Can't assign hashslot {slot} to a different node while I still hold keys for \
+                     this hash slot."
+            ),
+            Self::UnknownPeer(id) => write!(f, "I don't know about node {}", error_text(id)),
+            Self::UnknownNode(id) => write!(f, "Unknown node {}", error_text(id)),
+            Self::InvalidAddress { ip, port } => {
+                let (ip, port) = (error_text(ip), error_text(port));
+                write!(f, "Invalid node address specified: {ip}:{port}")
+            }
+            Self::InvalidEpoch(epoch) => write!(f, "Invalid config epoch specified: {epoch}"),
+        }
+    }
+}
+
+impl std::error::Error for AdminError {}
+
+impl From<Refusal> for AdminError {
+    fn from(Refusal { slot, reason }: Refusal) -> AdminError {
+        let slot = Slot(slot);
+        match reason {
+            Reason::NotPrimary => AdminError::NoTerm,
+            Reason::Unassigned => AdminError::SlotUnassigned(slot),
+            Reason::NotOwner => AdminError::NotOwner(slot),
+            Reason::AlreadyOwner => AdminError::OwnerAlready(slot),
+            Reason::HasKeys => AdminError::HoldsKeys(slot),
+            Reason::Open | Reason::Moving | Reason::NotMoving => AdminError::MovingWhole(slot),
+            Reason::Unresolved | Reason::AwaitsGive => AdminError::Unsettled(slot),
+        }
+    }
+}
+
+/// The action of SETSLOT. Node ids are as the user wrote them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SlotChange<'a> {
+    /// MIGRATING: the slot moves from this node to the given node.
+    Migrating(&'a [u8]),
+    /// IMPORTING: the slot moves from the given node to this node.
+    Importing(&'a [u8]),
+    /// STABLE: the slot does not move.
+    Stable,
+    /// NODE: the given node owns the slot.
+    Node(&'a [u8]),
+    /// Like NODE with this node, but never without the consent of the source.
+    Demand,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ResetKind {
+    /// Forgets slots, slot migrations and other nodes.
+    #[default]
+    Soft,
+    /// Also resets the epochs, and gives the node a new id.
+    Hard,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailoverKind {
+    /// Needs the primary and the votes of the other primaries.
+    Plain,
+    /// FORCE: does not need the primary.
+    Force,
+    /// TAKEOVER: needs neither the primary nor votes.
+    Takeover,
+}
+
+/// Returns the slots of some ranges. For `ranges`, see [`Cluster::add_slots`].
+pub fn slots_of_ranges(
+    ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+) -> Result<SlotSet, AdminError> {
+    checked_slots(ranges, |_| Ok(()))
+}
+
+fn checked_slots(
+    ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+    check: impl Fn(Slot) -> Result<(), AdminError>,
+) -> Result<SlotSet, AdminError> {
+    let mut chosen = SlotSet::default();
+    for range in ranges {
+        let (start, end) = range?;
+        if start > end {
+            return Err(AdminError::EndBeforeStart(start, end));
+        }
+        for slot in (start.0..=end.0).map(Slot) {
+            check(slot)?;
+            if !chosen.insert(slot) {
+                return Err(AdminError::SlotTwice(slot));
+            }
+        }
+    }
+    Ok(chosen)
+}
+
+impl Cluster {
+    // ---- slots
+
+    /// Assigns slots without an owner to this node (ADDSLOTS, ADDSLOTSRANGE). Each range has a
+    /// first and a last slot. If a range is invalid or a slot has an owner, no slot changes.
+    pub fn add_slots(
+        &mut self,
+        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+        env: Env<'_>,
+    ) -> Result<(), AdminError> {
+        let slots = checked_slots(ranges, |slot| match self.routing.slots().owner(slot) {
+            Some(_) => Err(AdminError::SlotBusy(slot)),
+            None => Ok(()),
+        })?;
+        if self.me().is_replica() {
+            return Err(AdminError::AddSlotsOnReplica);
+        }
+        Ok(self.execute(Command::AddSlots, &to_slots(&slots), env)?)
+    }
+
+    /// Makes this node forget the owners of slots (DELSLOTS, DELSLOTSRANGE). For `ranges`, see
+    /// [`Cluster::add_slots`].
+    pub fn del_slots(
+        &mut self,
+        ranges: impl IntoIterator<Item = Result<(Slot, Slot), AdminError>>,
+        env: Env<'_>,
+    ) -> Result<(), AdminError> {
+        let slots = checked_slots(ranges, |slot| {
+            let owned = self.routing.slots().owner(slot).is_some();
+            if owned { Ok(()) } else { Err(AdminError::SlotUnassigned(slot)) }
+        })?;
+        Ok(self.execute(Command::DelSlots, &to_slots(&slots), env)?)
+    }
+
+    /// Removes this node as the owner of all its slots (FLUSHSLOTS).
+    pub fn flush_slots(&mut self, env: Env<'_>) -> Result<(), AdminError> {
+        if !env.keys.is_empty() {
+            return Err(AdminError::FlushNeedsEmpty);
+        }
+        let owned = self.routing.slots().owned_by(self.myself()).cloned().unwrap_or_default();
+        Ok(self.execute(Command::DelSlots, &to_slots(&owned), env)?)
+    }
+
+    /// Returns an error if this node is a replica, which must not run SETSLOT. The command calls
+    /// this before it parses its arguments.
+    pub fn check_set_slot(&self) -> Result<(), AdminError> {
+        if self.me().is_replica() {
+            return Err(AdminError::SetSlotOnReplica);
+        }
+        if self.role.leads() { Ok(()) } else { Err(AdminError::NoTerm) }
+    }
+
+    /// Changes the state of one slot (SETSLOT). If the source must agree first, this node asks it
+    /// until `until_ms`.
+    pub fn set_slot(
+        &mut self,
+        slot: Slot,
+        change: SlotChange<'_>,
+        until_ms: u64,
+        env: Env<'_>,
+    ) -> Result<(), AdminError> {
+        self.check_set_slot()?;
+        let is_mine = self.routing.slots().owner(slot) == Some(self.myself());
+        let command = match change {
+            SlotChange::Migrating(_) if !is_mine => return Err(AdminError::NotOwner(slot)),
+            SlotChange::Migrating(to) => Command::SetMigrating(self.nodes().shard_of_peer(to)?),
+            SlotChange::Importing(_) if is_mine => return Err(AdminError::OwnerAlready(slot)),
+            SlotChange::Importing(from) => Command::SetImporting(self.nodes().shard_of_peer(from)?),
+            SlotChange::Stable => Command::SetStable,
+            SlotChange::Node(id) => match self.peers.nodes.expect_node(id)? {
+                node if node == self.myself() => {
+                    return self.take_slot(slot, true, until_ms, env);
+                }
+                node if self.peers.nodes[node].is_replica() => {
+                    return Err(AdminError::TargetNotPrimary);
+                }
+                _ => Command::SetNode(self.nodes().shard_of_peer(id)?),
+            },
+            SlotChange::Demand => return self.take_slot(slot, false, until_ms, env),
+        };
+        match self.execute(command, &span_of(slot).into(), env) {
+            // After DELSLOTS, the map names this shard until the force of the new owner arrives.
+            Err(Refusal { reason: Reason::AlreadyOwner, .. }) if !is_mine => {
+                return Err(AdminError::Unsettled(slot));
+            }
+            result => result?,
+        }
+        if matches!(command, Command::SetImporting(_))
+            && self.routing.slots().importing().len() == 1
+        {
+            self.ask_for_libraries(env);
+        }
+        Ok(())
+    }
+
+    /// Makes this shard the owner of a slot. A shard with members takes an imported slot only after
+    /// the source has given it, and asks for that until `until_ms`. With `may_force`, a shard
+    /// without members does not ask, as in Redis.
+    fn take_slot(
+        &mut self,
+        slot: Slot,
+        may_force: bool,
+        until_ms: u64,
+        env: Env<'_>,
+    ) -> Result<(), AdminError> {
+        let (slots, shard) = (span_of(slot).into(), self.me().shard);
+        let is_importing = self.slot_states.state(slot).keys == KeyState::Importing;
+        if !is_importing && !may_force {
+            return Ok(());
+        }
+        if is_importing {
+            log::info!("configEpoch updated after importing slot {}", slot.0);
+            if self.bump_epoch() {
+                self.mark(Todo::ANNOUNCE);
+            }
+            if may_force && !self.role.has_members() {
+                return Ok(self.execute(Command::Force, &slots, env)?);
+            }
+        }
+        match self.execute(Command::SetNode(shard), &slots, env) {
+            Err(Refusal { reason: Reason::AwaitsGive, .. }) => {
+                self.slot_states.demand(slot, until_ms);
+                self.send_demands(env);
+                Ok(())
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Makes this primary the owner of those `slots` that have no working owner. A slot that was
+    /// lost between give and take goes to its keeper instead, because the keeper has the keys.
+    pub fn claim_lost_slots(&mut self, slots: &[Slot], env: Env) {
+        let is_failing = |owner: NodeIndex| self.peers.nodes[owner].is(NodeFlags::FAILING);
+        let is_lost = |&slot: &Slot| {
+            self.slot_states.state(slot).is_unclaimed
+                || self.routing.slots().owner(slot).is_none_or(is_failing)
+        };
+        let lost = to_slots(&slots.iter().copied().filter(is_lost).collect());
+        let mut takers: BTreeMap<NodeIndex, SlotSet> = BTreeMap::new();
+        for (span, status) in self.slot_states.statuses(&lost).iter() {
+            let keeper = status.newest.and_then(|it| self.leaders.primary(it.keeper()?));
+            let taker =
+                keeper.filter(|&keeper| !is_failing(keeper)).unwrap_or(self.peers.nodes.myself());
+            takers.entry(taker).or_default().add(&to_set(&Slots::from(span)));
+        }
+        for (taker, slots) in takers {
+            if taker == self.myself() {
+                self.take_lost_slots(&slots, env);
+            } else {
+                self.peers.send_message(taker, &Message::ClaimLost { slots });
+            }
+        }
+    }
+
+    fn take_lost_slots(&mut self, slots: &SlotSet, env: Env) {
+        // Stale keys must be removed first, or clients would see them.
+        let is_ready =
+            |state: &SlotState| !matches!(state.keys, KeyState::Stale | KeyState::Arriving);
+        if self.slot_states.all(slots, is_ready) && self.may_move_slots(env) {
+            log::warn!("Taking {} slots whose owner is lost.", slots.len());
+            self.bump_epoch();
+            let forced = self.execute(Command::Force, &to_slots(slots), env);
+            forced.expect("the slots have no migration and no stale keys");
+            self.mark(Todo::ANNOUNCE);
+        }
+    }
+
+    // ---- nodes
+
+    /// Removes a node, and keeps gossip from adding it again for a while (FORGET). Also succeeds
+    /// if the node was already forgotten at another node's request, or is only known as a member.
+    pub fn forget(&mut self, id: &[u8], now_ms: u64) -> Result<(), AdminError> {
+        let Some(node) = self.peers.nodes.find_node(id) else {
+            let seconds = self.settings.forget_seconds;
+            let known = NodeId::parse(id).is_ok_and(|id| {
+                self.with_role(|role, cx| role.forget_unknown_member(id, seconds, now_ms, cx))
+                    || self.peers.is_forbidden(&id, now_ms)
+            });
+            return if known { Ok(()) } else { Err(AdminError::UnknownNode(id.into())) };
+        };
+        if node == self.myself() {
+            return Err(AdminError::ForgetMyself);
+        }
+        if self.me().is_replica() && self.me().replica_of == Some(node) {
+            return Err(if self.with_role(|role, cx| role.give_up_failed_primary(node, cx)) {
+                AdminError::ForgetAfterElection
+            } else {
+                AdminError::ForgetMyPrimary
+            });
+        }
+        let id = self.peers.nodes[node].id;
+        self.peers.forbid(id, self.settings.forget_seconds, now_ms, &self.settings);
+        self.remove_node(node);
+        Ok(())
+    }
+
+    /// Makes this node forget all other nodes and own no slots (RESET).
+    pub fn reset(&mut self, kind: ResetKind, env: Env<'_>) -> Result<(), AdminError> {
+        let is_primary = self.me().is_primary();
+        let has_own_keys = |&slot: &Slot| is_primary && env.keys.keys_in_slot(slot) > 0;
+        let with_keys: SlotSet = all_slots().filter(has_own_keys).collect();
+        // `redis-cli --cluster del-node` may come before a source has deleted the moved keys.
+        let is_copy = |state: &SlotState| matches!(state.keys, KeyState::Kept | KeyState::Stale);
+        if !self.slot_states.all(&with_keys, is_copy) {
+            return Err(AdminError::ResetNeedsEmpty);
+        }
+        self.forget_everything(kind, env);
+        self.slot_states.relabel(&with_keys, Keys::Discarded);
+        self.update_slots();
+        Ok(())
+    }
+
+    /// Makes a replica a primary without slots and keys, which stays in the cluster (REPLICATE NO
+    /// ONE). Does nothing on a primary.
+    pub fn detach_from_primary(&mut self, env: Env<'_>) {
+        if self.me().is_replica() {
+            log::info!("Leaving the shard, to be a primary without slots (user request).");
+            self.found_empty_shard(true, env);
+            self.broadcast_pong(env.now_ms);
+        }
+    }
+
+    /// Makes this node a primary without slots and keys, in a shard of its own.
+    pub fn become_spare(&mut self, env: Env) {
+        assert!(!self.has_slots());
+        self.leave_shard_with_keys(env);
+        self.broadcast_pong(env.now_ms);
+    }
+
+    /// Makes this node a replica (REPLICATE).
+    pub fn replicate(&mut self, id: &[u8], env: Env<'_>) -> Result<(), AdminError> {
+        let primary = self.peers.nodes.expect_node(id)?;
+        if primary == self.myself() {
+            return Err(AdminError::ReplicateMyself);
+        }
+        if self.peers.nodes[primary].is_replica() {
+            return Err(AdminError::ReplicateReplica);
+        }
+        // A keeper without keys may leave, because no data depends on it. But with members, the
+        // target's search needs the answer of each keeper.
+        let has_keys =
+            self.slot_states.kept_slots().iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
+        let is_keeper = has_keys || self.role.has_members() && self.moves().has_pending_moves();
+        if self.me().is_primary() && (self.has_slots() || is_keeper || !env.keys.is_empty()) {
+            return Err(AdminError::ReplicateNeedsEmpty);
+        }
+        self.become_replica_of(primary);
+        Ok(())
+    }
+
+    /// Starts a manual failover, in which this replica becomes the primary of its shard (FAILOVER).
+    /// With FORCE, a primary that waits for its members goes on without them.
+    pub fn failover(&mut self, kind: FailoverKind, env: Env<'_>) -> Result<(), AdminError> {
+        if self.me().is_primary() {
+            if kind == FailoverKind::Force && self.router().is_replaced() {
+                self.begin_own_term();
+                return Ok(());
+            }
+            if kind != FailoverKind::Force || self.role.has_lease(env.now_ms) {
+                return Err(AdminError::FailoverOnPrimary);
+            }
+            self.with_role(|role, cx| role.stand_without_promises(env, cx));
+            return Ok(());
+        }
+        let primary = self.nodes().my_primary().ok_or(AdminError::FailoverOfUnknown)?;
+        let works = !primary.has_failed() && primary.link.is_some();
+        if kind == FailoverKind::Plain && !works {
+            return Err(AdminError::FailoverOfFailed);
+        }
+        if kind != FailoverKind::Takeover {
+            let is_forced = kind == FailoverKind::Force;
+            self.with_role(|role, cx| role.start_manual_failover(is_forced, env.now_ms, cx));
+        } else if let Some(term) = self.with_role(|role, cx| role.take_over(env, cx)) {
+            self.take_office(term, env);
+        }
+        Ok(())
+    }
+
+    // ---- epochs
+
+    /// BUMPEPOCH. Returns whether the config epoch has changed.
+    pub fn bump_epoch(&mut self) -> bool {
+        self.leaders.bump_epoch(&mut self.peers.nodes, &mut self.out)
+    }
+
+    /// Sets the first config epoch of a node that knows no other nodes (SET-CONFIG-EPOCH). So the
+    /// nodes of a new cluster have different epochs from the start.
+    pub fn set_config_epoch(&mut self, epoch: i64) -> Result<(), AdminError> {
+        let given = u64::try_from(epoch).map_err(|_| AdminError::InvalidEpoch(epoch))?;
+        if self.peers.nodes.len() > 1 {
+            return Err(AdminError::EpochNeedsSingleNode);
+        }
+        if self.me().config_epoch != Epoch(0) {
+            return Err(AdminError::EpochAlreadySet);
+        }
+        self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(given));
+        self.leaders.note_epoch(Epoch(given));
+        log::info!("configEpoch set to {given} via CLUSTER SET-CONFIG-EPOCH");
+        self.mark(Todo::UPDATE_STATE);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests;

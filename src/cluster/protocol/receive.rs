@@ -1,0 +1,468 @@
+//! Passes each incoming packet to the parts that it concerns (Redis: clusterProcessPacket). If the
+//! sender is unknown, only heartbeats and greetings are processed, because handshakes need them.
+
+use base::bounds::Bounds;
+use base::format;
+use consensus::shard::Term;
+
+use super::leaders::VoteRequest;
+use super::peers::Received;
+use super::wire::{bounds_of, decode};
+use crate::protocol::leaders::{Candidacy, Held, SharedRecord};
+use crate::protocol::wire::message::{Message, UNSIGNED};
+use crate::protocol::wire::{Body, Extension, Gossip, Header, Heartbeat, Malformed, Packet};
+use crate::protocol::{
+    Action, Cluster, Env, Epoch, LinkId, NodeFlags, NodeId, NodeIndex, Notice, Role, Sender,
+    ShardId, State,
+};
+
+impl Cluster {
+    /// Completes a link that this node has opened.
+    pub fn link_connected(&mut self, link: LinkId, peer_ip: &str, local_ip: &str, env: Env) {
+        self.peers.on_connected(link, peer_ip, local_ip, env.now_ms, &mut self.out);
+    }
+
+    /// Handles one complete packet. A malformed packet is counted and ignored. If packet boundaries
+    /// are lost, the link is closed.
+    pub fn receive(&mut self, link: LinkId, packet: &[u8], env: Env) {
+        self.process_packet(link, packet, env);
+        self.update_slots();
+    }
+
+    fn process_packet(&mut self, link: LinkId, packet: &[u8], env: Env) {
+        if self.peers.links().get(link).is_none() {
+            return;
+        }
+        let Packet { header, body } = match decode(packet) {
+            Ok(packet) => packet,
+            Err(reason) => return self.peers.refuse(link, reason),
+        };
+        self.peers.stats.received[body.kind() as usize] += 1;
+        self.peers.stats.received_bytes[body.kind() as usize] += packet.len() as u64;
+        let unix_ms = self.unix_ms(env.now_ms);
+        let Some(bounds) = bounds_of(&header, &body, self.settings.is_group(), unix_ms) else {
+            return self.peers.refuse(link, Malformed::Value);
+        };
+        self.update_offset(env);
+        let is_admitted = self.with_peers(|peers, cx| {
+            if let Body::Greeting(text) = body {
+                peers.on_greeting(link, &header, text, env.now_ms, cx);
+                return false;
+            }
+            !peers.refuses_sender(link, &header, env.now_ms, cx)
+                && peers.admits_packet(link, &header, &body, env.now_ms, cx)
+        });
+        if !is_admitted {
+            return;
+        }
+        let sender = self.peers.identify(link, &header, &body);
+        self.peers.note_link_takes_messages(link, &header, &mut self.out);
+        if let Some(sender) = sender {
+            self.leaders.note_epoch(header.current_epoch);
+            self.peers.process_header(sender, &header, env.now_ms, &mut self.out);
+            self.with_role(|role, cx| role.on_header(sender, &header, cx));
+            self.leaders.keep_up_with(bounds);
+            self.peers.note_known_extensions(sender, link, &header, env.now_ms);
+        }
+        if let Body::Heartbeat { kind, gossip, .. } = &body {
+            let heartbeat = Received { link, sender, kind: *kind, header: &header };
+            if !self.with_peers(|it, cx| it.answer_heartbeat(heartbeat, gossip, env.now_ms, cx)) {
+                return;
+            }
+        }
+        match (sender, body) {
+            (Some(sender), body) => Arrival { sender, header: &header, env }.on_body(body, self),
+            (None, Body::Fail(about)) => {
+                log::info!("Ignoring FAIL of unknown node {} about {about}", header.sender);
+            }
+            (None, Body::Heartbeat { kind: Heartbeat::Ping, extensions, .. }) => {
+                for extension in &extensions {
+                    if let Extension::MapDigest(digest) = *extension {
+                        self.on_digest_of_stranger(link, digest, env.now_ms);
+                    }
+                }
+            }
+            (None, _) => {}
+        }
+    }
+
+    /// Handles a packet that arrives during a busy script. The role and the slots of this node must
+    /// not change inside a script. So the node only shows that it is alive, delivers messages,
+    /// and notices a successor. The last heartbeat of each link waits for
+    /// [`Cluster::before_sleep`]. Other packets are dropped, because their senders repeat them or
+    /// time out.
+    pub fn receive_while_busy(&mut self, link: LinkId, packet: &[u8], env: Env) {
+        let Packet { header, body } = match decode(packet) {
+            Ok(Packet { body: Body::Publish { .. }, .. }) | Err(_) => {
+                return self.process_packet(link, packet, env);
+            }
+            Ok(packet @ Packet { body: Body::Heartbeat { .. } | Body::Shard(_), .. }) => packet,
+            Ok(_) => return,
+        };
+        if self.with_peers(|peers, cx| peers.refuses_sender(link, &header, env.now_ms, cx)) {
+            return;
+        }
+        if let Some(sender) = self.peers.identify(link, &header, &body) {
+            self.peers.nodes[sender].data_received_ms = env.now_ms;
+            if let Some(term) = (Arrival { sender, header: &header, env }).serving_term(&body, self)
+            {
+                self.with_role(|role, cx| role.note_term_while_busy(term, cx));
+            }
+        }
+        if let Body::Heartbeat { kind, .. } = body {
+            if kind == Heartbeat::Ping {
+                self.peers.send_heartbeat(link, Heartbeat::Pong, env.now_ms);
+            }
+            self.peers.postpone(link, packet, &mut self.out);
+        }
+    }
+}
+
+/// A packet of a known node, without its body.
+#[derive(Clone, Copy)]
+struct Arrival<'a> {
+    sender: NodeIndex,
+    header: &'a Header,
+    env: Env<'a>,
+}
+
+impl Arrival<'_> {
+    fn on_body(self, body: Body<'_>, cluster: &mut Cluster) {
+        let Arrival { sender, header, env } = self;
+        match body {
+            Body::Greeting(_) => unreachable!("a greeting needs no known sender"),
+            Body::Heartbeat { gossip, extensions, .. } => {
+                self.on_heartbeat(&gossip, &extensions, cluster)
+            }
+            Body::Fail(about) => cluster.peers.on_fail(sender, about, env.now_ms, &mut cluster.out),
+            Body::Publish { sharded, channel, message } => {
+                let (channel, message) = (channel.into(), message.into());
+                cluster.out.actions.push(Action::Deliver { sharded, channel, message });
+            }
+            Body::AuthRequest => {
+                cluster.with_role(|role, cx| role.note_rival_election(header, env.now_ms, cx));
+                cluster.with_role(|role, cx| role.let_rival_ask(sender, header, env, cx));
+                let candidacy = Candidacy::plain(cluster.nodes()[sender].shard, header);
+                self.on_ballot(candidacy, cluster);
+            }
+            Body::AuthAck => {
+                cluster.with_role(|role, cx| role.on_vote(sender, header.current_epoch, cx))
+            }
+            Body::Update { node, config_epoch, slots } => {
+                if let Some(about) = cluster.nodes().find(&node) {
+                    cluster.on_update(about, config_epoch, &slots, env);
+                }
+            }
+            Body::MfStart => cluster.with_role(|role, cx| role.on_manual_start(sender, env, cx)),
+            Body::Shard(text) => {
+                if let Some(message) = self.checked_message(text, cluster) {
+                    self.on_message(message, cluster);
+                }
+            }
+            Body::Autopilot(text) => match cluster.peers.signing.check(header.sender, text) {
+                (text, true) => {
+                    cluster.out.notify(Notice::Message(Sender::of(header), text.into()))
+                }
+                (_, false) => self.warn_of_missing_signature(cluster),
+            },
+            Body::Module => log::debug!("Ignoring a module's message of {}", header.sender),
+        }
+    }
+
+    fn warn_of_missing_signature(self, cluster: &mut Cluster) {
+        if cluster.out.is_warning_due(self.env.now_ms) {
+            log::warn!("Ignoring a message of node {}. {UNSIGNED}.", self.header.sender);
+        }
+    }
+
+    /// A term of this node's shard that needs no data of this node any more, if the packet names
+    /// one. With members, that is a term with a commit.
+    fn serving_term(self, body: &Body<'_>, cluster: &mut Cluster) -> Option<Term<NodeId>> {
+        let (own, unix_ms) = (cluster.me().shard, cluster.unix_ms(self.env.now_ms));
+        bounds_of(self.header, body, cluster.settings.is_group(), unix_ms)?;
+        match body {
+            Body::Heartbeat { extensions, .. } if !cluster.role.has_members() => {
+                if extensions.contains(&Extension::Shard(own)) { self.term() } else { None }
+            }
+            Body::Shard(text) => match self.checked_message(text, cluster)? {
+                Message::Status { shard, status, .. } if shard == own && status.has_commit() => {
+                    status.term
+                }
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    // ---- heartbeats
+
+    /// The term of the sender's shard, as the header names it.
+    fn term(self) -> Option<Term<NodeId>> {
+        let Header { sender, replica_of, extra, .. } = *self.header;
+        let epoch = extra?.term_epoch;
+        (epoch > 0).then_some(Term { epoch, primary: replica_of.unwrap_or(sender) })
+    }
+
+    fn on_heartbeat(self, gossip: &[Gossip], extensions: &[Extension], cluster: &mut Cluster) {
+        let Arrival { sender, header, env } = self;
+        let is_shard =
+            |it: &Extension| if let Extension::Shard(id) = it { Some(*id) } else { None };
+        self.process_shard(extensions.iter().find_map(is_shard), cluster);
+        cluster.with_peers(|peers, cx| peers.process_gossip(Some(sender), gossip, env.now_ms, cx));
+        let mut is_forgotten = false;
+        for extension in extensions {
+            match *extension {
+                Extension::MapDigest(digest) => cluster.on_map_digest(sender, digest),
+                Extension::Forgotten { node, .. } if node == cluster.me().id => is_forgotten = true,
+                // A sender cannot make this node forget the sender itself.
+                Extension::Forgotten { node, ttl_s } if node != header.sender => {
+                    self.forget_like_sender(node, ttl_s, cluster);
+                }
+                _ => {}
+            }
+        }
+        cluster.shared.on_heartbeat(header.sender, extensions, &mut cluster.peers, env.now_ms);
+        cluster.peers.process_names(sender, extensions);
+        cluster.peers.note_shared_place(sender);
+        if is_forgotten {
+            cluster.on_forgotten(env);
+        }
+    }
+
+    /// Processes what a heartbeat says about the sender's shard: its term, role and slots.
+    fn process_shard(self, announced: Option<ShardId>, cluster: &mut Cluster) {
+        let Arrival { sender, header, env } = self;
+        let shard = announced.unwrap_or(cluster.nodes()[sender].shard);
+        if !self.process_term(shard, cluster) {
+            return cluster.set_shard(sender, shard);
+        }
+        // Only a heartbeat raises the config epoch. Redis also takes the epoch from other packets,
+        // but ignores their slots. An UPDATE of Redis can then pair old slots with a new epoch.
+        cluster.peers.nodes.raise_config_epoch(sender, header.config_epoch, &mut cluster.out);
+        if let Some(shard) = cluster.with_peers(|peers, cx| peers.process_role(sender, header, cx))
+        {
+            cluster.set_shard(sender, shard);
+        }
+        let shard =
+            cluster.redis_rules().shard_of_foreign(sender, announced, header).unwrap_or(shard);
+        cluster.set_shard(sender, shard);
+        self.learn_shard_of_primary(shard, cluster);
+        cluster.process_claims(sender, header, env);
+        if let Some(next) = Role::next_primary(cluster.nodes()) {
+            cluster.become_replica_of(next);
+        }
+        if cluster.role.has_lease(env.now_ms)
+            && cluster.nodes()[sender].is_primary()
+            && header.config_epoch == cluster.me().config_epoch
+        {
+            cluster.leaders.resolve_epoch_collision(
+                sender,
+                &mut cluster.peers.nodes,
+                &mut cluster.out,
+            );
+        }
+    }
+
+    /// Gossip names no shards. So if a primary has died before this node has heard it, only its
+    /// replica can tell which slots are those of that primary.
+    fn learn_shard_of_primary(self, shard: ShardId, cluster: &mut Cluster) {
+        let Some(primary) = cluster.nodes()[self.sender].replica_of else { return };
+        let node = &cluster.nodes()[primary];
+        let is_unheard = node.data_received_ms == 0
+            && node.config_epoch == Epoch(0)
+            && !cluster.routing.owns_slots(primary);
+        if is_unheard && node.is(NodeFlags::FAILING) && cluster.leaders.primary(shard).is_none() {
+            cluster.set_shard(primary, shard);
+        }
+    }
+
+    /// Processes the term in a heartbeat from a node of `shard`. Returns false if the role in the
+    /// heartbeat belongs to an older term.
+    fn process_term(self, shard: ShardId, cluster: &mut Cluster) -> bool {
+        let Arrival { sender, header, env } = self;
+        let Some(extra) = header.extra else { return true };
+        let term = self.term();
+        if let Some(term) = term {
+            cluster.on_term(shard, term, env);
+        }
+        let newer = cluster.leaders.term_of(shard).filter(|&known| Some(known) > term);
+        let is_in_shard = |&it: &NodeIndex| it == sender || cluster.nodes()[it].shard == shard;
+        let winner = newer.and_then(|it| cluster.nodes().find(&it.primary)).filter(is_in_shard);
+        let Some((newer, winner)) = newer.zip(winner) else {
+            if header.replica_of.is_none() {
+                self.tell_of_lost_successor(shard, extra.term_epoch, cluster);
+            }
+            return true;
+        };
+        let config_epoch = cluster.nodes()[winner].config_epoch;
+        cluster.peers.send_message(sender, &Message::Leader { shard, term: newer, config_epoch });
+        header.replica_of.is_some() && winner != sender
+    }
+
+    /// Handles this order of events. The sender A is the primary of the term `epoch`.
+    ///
+    /// 1. A is cut off, and B wins a newer term of A's shard.
+    /// 2. B leaves the shard, or is forgotten. No heartbeat names B's term any more.
+    /// 3. A returns. This node finds B's term in its slot map, and tells A.
+    fn tell_of_lost_successor(self, shard: ShardId, epoch: u64, cluster: &mut Cluster) {
+        let primary = self.sender;
+        let newest = cluster.slot_states.map().terms().of(shard);
+        // A node that is cut off, or has just started, may lack a still newer term.
+        if newest <= epoch || cluster.routing.state() != State::Ok {
+            return;
+        }
+        // The map names no winners, so any other node of the shard could be the winner.
+        let knows_winner = cluster.leaders.term_of(shard).is_some_and(|term| term.epoch == newest);
+        let is_alone =
+            cluster.nodes().iter().all(|(it, node)| it == primary || node.shard != shard);
+        if knows_winner || is_alone {
+            let map =
+                cluster.slot_states.map_message(false, &cluster.leaders, &cluster.peers.nodes);
+            cluster.peers.send_message(primary, &map);
+            cluster.peers.send_message(primary, &Message::Replaced { shard, epoch: Epoch(newest) });
+        }
+    }
+
+    /// Forgets a node that the sender of a heartbeat has forgotten. This node never forgets its
+    /// primary.
+    fn forget_like_sender(self, id: NodeId, ttl_s: u64, cluster: &mut Cluster) {
+        let now_ms = self.env.now_ms;
+        match cluster.nodes().find(&id) {
+            None => {
+                _ = cluster.with_role(|role, cx| role.forget_unknown_member(id, ttl_s, now_ms, cx))
+            }
+            Some(node) if cluster.me().replica_of == Some(node) => {}
+            Some(node) => {
+                cluster.peers.forbid(id, ttl_s, now_ms, &cluster.settings);
+                cluster.remove_node(node);
+            }
+        }
+    }
+
+    // ---- messages
+
+    /// Returns the message in a packet of a known node, if this node may obey it.
+    fn checked_message(self, text: &[u8], cluster: &mut Cluster) -> Option<Message> {
+        let Arrival { header: &Header { sender, .. }, env, .. } = self;
+        let (text, may_command) = cluster.peers.signing.check(sender, text);
+        let is_possible = |map: &_| cluster.slot_states.is_possible_map(map);
+        let bounds = Bounds::at(cluster.unix_ms(env.now_ms));
+        let (message, bounds) = match format::decode_within(text, bounds) {
+            Ok((message, bounds)) if Message::map(&message).is_none_or(is_possible) => {
+                (message, bounds)
+            }
+            other => {
+                let impossible = format::Error::Invalid("an impossible slot map".into());
+                let error = other.err().unwrap_or(impossible);
+                cluster.peers.note_unreadable(sender, &error, env.now_ms, &mut cluster.out);
+                return None;
+            }
+        };
+        if may_command || !message.is_command() {
+            cluster.leaders.keep_up_with(bounds);
+            return Some(message);
+        }
+        if let Message::AskExport { id, .. } = message {
+            cluster.peers.refuse_export(id, &sender, UNSIGNED);
+        }
+        self.warn_of_missing_signature(cluster);
+        None
+    }
+
+    fn on_message(self, message: Message, cluster: &mut Cluster) {
+        let Arrival { sender: from, header, env } = self;
+        match message {
+            Message::Status { shard, status, .. } if shard != cluster.me().shard => {
+                cluster.with_role(|role, cx| role.answer_as_stranger(from, &status, cx));
+            }
+            Message::Status { status, wants_reply, awaited, .. } => {
+                cluster.with_role(|role, cx| role.on_status(from, status, awaited, env.now_ms, cx));
+                cluster.adopt_term();
+                if wants_reply {
+                    cluster.role.request_reply(header.sender);
+                }
+            }
+            Message::Stranger { term } => {
+                cluster.role.on_stranger(header.sender, term, &mut cluster.out)
+            }
+            Message::Leader { shard, term, config_epoch } => {
+                cluster.on_term(shard, term, env);
+                if let Some(winner) = cluster.nodes().find_other(&term.primary) {
+                    cluster.peers.nodes.raise_config_epoch(winner, config_epoch, &mut cluster.out);
+                }
+            }
+            Message::Replaced { shard, epoch } => cluster.on_replaced(shard, epoch, env),
+            Message::Ballot { candidacy } => self.on_ballot(candidacy, cluster),
+            Message::Refusal { shard, lists } => {
+                cluster.with_role(|role, cx| role.on_refusal(shard, &lists, cx))
+            }
+            Message::SaveVote { term, record } => self.on_save_vote(term, record, cluster),
+            Message::VoteSaved { term } => self.on_vote_saved(term, cluster),
+            Message::Records { records } => {
+                cluster.with_leaders(|leaders, cx| leaders.on_records(records, cx))
+            }
+            Message::AskRecords { known, is_answer } => {
+                cluster.leaders.on_known(from, &known, is_answer, &mut cluster.peers)
+            }
+            Message::Map { map, ended, wants_reply } => {
+                cluster.on_map(from, &map, &ended, wants_reply)
+            }
+            Message::Questions(questions) => cluster.on_questions(from, questions, env),
+            Message::Answers(answers) => cluster.on_answers(answers, env.now_ms),
+            Message::ClaimLost { slots } => {
+                cluster.claim_lost_slots(&Vec::from_iter(slots.iter()), env)
+            }
+            Message::RollBack { fence, slot, keys } => cluster
+                .with_leaving(|leaving, cx| leaving.on_roll_back(from, fence, slot, keys, cx)),
+            Message::RolledBack { fence, slot } => {
+                cluster.with_leaving(|leaving, cx| leaving.on_rolled_back(fence, slot, cx))
+            }
+            Message::AskExport { id, slots } => {
+                cluster.out.actions.push(Action::Export { id, target: header.sender, slots });
+            }
+            Message::NoExport { id, reason } => {
+                cluster.out.actions.push(Action::NoExport { id, reason })
+            }
+            Message::AskLibraries {} | Message::Libraries { .. }
+                if !cluster.may_move_slots(env) => {}
+            Message::AskLibraries {} => {
+                cluster.out.actions.push(Action::SendLibraries(header.sender))
+            }
+            Message::Libraries { texts } => {
+                cluster.libraries.on_libraries(texts, cluster.has_slots(), &mut cluster.out)
+            }
+            Message::Shared(message) => self.on_shared(message, cluster),
+        }
+    }
+
+    fn on_shared(self, message: super::shared::Message, cluster: &mut Cluster) {
+        let Cluster { shared, peers, out, .. } = cluster;
+        shared.on_message(self.header.sender, message, peers, out, self.env.now_ms);
+    }
+
+    fn on_save_vote(self, term: Term<NodeId>, record: SharedRecord, cluster: &mut Cluster) {
+        if cluster.with_leaders(|leaders, cx| leaders.on_save_vote(self.sender, term, record, cx)) {
+            cluster.store.hold(Held::Receipt { primary: self.header.sender, term });
+        }
+    }
+
+    fn on_vote_saved(self, term: Term<NodeId>, cluster: &mut Cluster) {
+        let from = self.header.sender;
+        if let Some(vote) = cluster.with_leaders(|it, cx| it.on_vote_saved(from, term, cx)) {
+            cluster.send_vote(vote);
+        }
+    }
+
+    fn on_ballot(self, candidacy: Candidacy, cluster: &mut Cluster) {
+        let Arrival { sender, header, env } = self;
+        let is_for_own_shard = candidacy.asks_survivors && candidacy.shard == cluster.me().shard;
+        let claims = cluster.redis_rules().check_claims(header);
+        let request = VoteRequest { sender, header, candidacy, claims };
+        if let Some(vote) = cluster.with_leaders(|it, cx| it.vote(request, env.now_ms, cx)) {
+            cluster.store.hold(vote);
+            if is_for_own_shard {
+                cluster.role.end_candidacy();
+            }
+        }
+    }
+}

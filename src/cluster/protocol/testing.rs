@@ -1,0 +1,18 @@
+//! Shortcuts that put a [`Cluster`] into a state that a test needs.
+
+use base::slots::Slot;
+
+use super::{Cluster, NodeIndex, SlotChange, Todo, samples};
+
+impl Cluster {
+    /// Marks a slot as migrating to `peer`, or as importing from it if the slot is elsewhere.
+    pub fn open_slot(&mut self, slot: Slot, peer: NodeIndex) {
+        let id = self.peers.nodes[peer].id;
+        let change = match self.slots().owner(slot) == Some(self.myself()) {
+            true => SlotChange::Migrating(id.as_bytes()),
+            false => SlotChange::Importing(id.as_bytes()),
+        };
+        self.mark(Todo::LEADERS);
+        self.set_slot(slot, change, 0, samples::after(0)).expect("the slot is at rest");
+    }
+}

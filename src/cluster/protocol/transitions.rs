@@ -1,0 +1,360 @@
+//! Each change of this node's role, term or shard. Such a change concerns the role, the slot
+//! states, the log and nodes.conf together.
+
+use base::slots::all_slots;
+use consensus::shard::Term;
+use consensus::slot_map::Terms;
+
+use crate::protocol::{
+    Action, Cluster, Env, Epoch, KeyState, Leaving, NodeFlags, NodeId, NodeIndex, Notice, Profile,
+    ResetKind, Service, ShardId, Todo,
+};
+
+/// Data files are rarely older than this many changes of the shard.
+const FORMER_SHARDS_MAX: usize = 8;
+
+impl Cluster {
+    // ---- this node becomes a primary
+
+    /// Begins the term that this node has won (Redis: clusterFailoverReplaceYourMaster).
+    pub(super) fn take_office(&mut self, term: Term<NodeId>, env: Env) {
+        self.set_term(self.me().shard, term);
+        if let Some(primary) = self.me().replica_of {
+            log::info!("Failover election won: I'm the new master.");
+            self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(term.epoch));
+            log::info!("configEpoch set to {} after successful failover", term.epoch);
+            if self.peers.nodes[primary].config_epoch >= Epoch(term.epoch) {
+                self.leaders.take_new_epoch(&mut self.peers.nodes, &mut self.out);
+            }
+            self.discard_keys_of_former_shard(env);
+            self.with_role(|role, cx| role.become_primary(cx));
+            self.role.end_manual_failover(&mut self.out);
+            self.update_state(env.now_ms);
+        } else {
+            log::info!("This primary begins the term of epoch {}.", term.epoch);
+        }
+        self.mark(Todo::UPDATE_STATE);
+        self.with_role(|role, cx| role.note_shard_change(cx));
+        self.with_role(|role, cx| role.follow_primary(cx));
+        self.broadcast_pong(env.now_ms);
+    }
+
+    /// Queues the mark of this primary's term.
+    pub fn begin_term(&mut self) {
+        if !self.role.shard().is_primary() {
+            return;
+        }
+        let Some(term) = self.role.shard().term() else { return };
+        self.entries.begin_term(self.me().shard, term);
+        self.slot_states.step_down();
+        self.role.end_term();
+        self.leaving.abandon_all();
+        self.role.restart_manual_failover();
+        self.mark(Todo::SHARD | Todo::SLOTS);
+    }
+
+    /// Begins a term without an election. This primary was replaced, but its successor is gone, and
+    /// its shard has no members.
+    pub(super) fn begin_own_term(&mut self) {
+        let epoch = self.leaders.max_epoch(&self.peers.nodes).next().0;
+        let term = Term { epoch, primary: self.me().id };
+        log::warn!("The successor of this primary is gone. It begins the term {}.", term.epoch);
+        self.set_term(self.me().shard, term);
+        self.with_role(|role, cx| role.reload_protocol(cx));
+    }
+
+    /// Lets the slot map write versions exactly while this node is a primary with its own log.
+    pub(super) fn follow_role(&mut self, env: Env) {
+        let has_own_log = self.ownership.is_loaded && !env.copied.is_loading && !env.copied.is_copy;
+        let leads = has_own_log && self.role.leads() && self.role.has_own_log();
+        let term = leads.then(|| self.leaders.term_epoch_of(self.myself(), &self.peers.nodes));
+        self.ownership.has_had_role |= self.me().is_replica();
+        if term == self.slot_states.led_term() {
+            return;
+        }
+        self.slot_states.step_down();
+        let known = self.slot_states.map().terms().of(self.me().shard);
+        let Some(term) = term.filter(|&term| term >= known) else { return };
+        if self.slot_states.shard_of_foreign_log().is_some() {
+            self.leaving = Leaving::default();
+        }
+        let is_start = !std::mem::replace(&mut self.ownership.has_had_role, true);
+        let has_old_files = is_start && self.discard_keys_of_old_files();
+        let nonce = self.rng.next_u64();
+        self.with_slot_map(env, |states, cx| states.lead(term, nonce, cx));
+        self.log_imports();
+        if !has_old_files {
+            self.account_for_keys(is_start && !self.role.has_members(), env);
+        }
+    }
+
+    // ---- another node has won a term
+
+    /// Makes `term` the newest term of `shard`.
+    pub(super) fn set_term(&mut self, shard: ShardId, term: Term<NodeId>) {
+        self.leaders.set_term(shard, term, &mut self.out);
+        self.slot_states.change(|map| map.learn_terms(&Terms([(shard, term.epoch)].into())));
+    }
+
+    /// Adopts the term that the shard protocol has learned. A status may name a newer term before a
+    /// heartbeat does.
+    pub(super) fn adopt_term(&mut self) {
+        let shard = self.me().shard;
+        if let Some(term) =
+            self.role.shard().term().filter(|&term| Some(term) > self.leaders.term_of(shard))
+        {
+            self.on_new_term(shard, term);
+        }
+    }
+
+    /// Processes the news that `term` has begun in `shard`.
+    pub(super) fn on_term(&mut self, shard: ShardId, term: Term<NodeId>, env: Env) {
+        if Some(term) <= self.leaders.term_of(shard) {
+            return;
+        }
+        if term.primary != self.me().id {
+            self.on_new_term(shard, term);
+        } else if shard == self.me().shard
+            && self.ownership.is_loaded
+            && self.with_role(|role, cx| role.resume_term(term, cx))
+        {
+            self.take_office(term, env);
+        }
+    }
+
+    /// Notes that another node has won a term of `shard` that is newer than the known one.
+    pub(super) fn on_new_term(&mut self, shard: ShardId, term: Term<NodeId>) {
+        let Some(new) = self.nodes().find_other(&term.primary) else {
+            return;
+        };
+        self.set_term(shard, term);
+        // This replica changes its shard together with its primary. Only a heartbeat of that
+        // primary causes the change, and not the packet of a third node.
+        if self.me().replica_of != Some(new) || shard == self.me().shard {
+            self.peers.nodes.set_as_primary(new, &mut self.out);
+            self.peers.nodes.set_shard(new, shard);
+        }
+        if shard == self.me().shard {
+            self.follow_successor();
+            if self.me().replica_of == Some(new) {
+                self.role.on_term_of_primary(term);
+            }
+        }
+    }
+
+    /// Follows the node that has replaced this node or its primary, if there is one.
+    pub(super) fn follow_successor(&mut self) {
+        if let Some(successor) = self.leaders.successor(&self.peers.nodes, &self.routing) {
+            self.reconfigure_as_replica_of(successor);
+        }
+    }
+
+    /// Processes the news that the term `epoch` has replaced this primary, and that its winner has
+    /// left the shard or is forgotten. The sender's map has come first, so this node knows which
+    /// slots the shard has passed on meanwhile.
+    pub(super) fn on_replaced(&mut self, shard: ShardId, Epoch(epoch): Epoch, env: Env) {
+        let is_newest = self.slot_states.map().terms().of(shard) == epoch;
+        let is_news =
+            is_newest && epoch > self.leaders.term_epoch_of(self.myself(), &self.peers.nodes);
+        if shard != self.me().shard || !is_news || self.me().is_replica() {
+            return;
+        }
+        if !self.role.has_members() {
+            self.begin_own_term();
+        } else if !self.has_slots() && !self.slot_states.any(|it| it.keys == KeyState::Given) {
+            // The members have left, too, so this node would never win an election.
+            log::info!("This primary was replaced in epoch {epoch}. It leaves its shard.");
+            self.leave_shard_with_keys(env);
+        }
+    }
+
+    // ---- this node becomes a replica
+
+    fn reconfigure_as_replica_of(&mut self, primary: NodeIndex) {
+        let Profile { id, human_name, .. } = &*self.peers.nodes[primary];
+        log::info!(
+            "Configuration change detected. Reconfiguring myself as a replica of {id} \
+             ({human_name})"
+        );
+        self.become_replica_of(primary);
+    }
+
+    /// Makes this node a replica of another node (Redis: clusterSetMaster).
+    pub(super) fn become_replica_of(&mut self, primary: NodeIndex) {
+        if self.entries.has_mark_of_other_shard(&self.peers.nodes) {
+            self.entries.note_left_shard();
+        }
+        let former_shard = self.me().shard;
+        let changes_shard = former_shard != self.peers.nodes[primary].shard;
+        let has_data_of_other_shard = changes_shard && self.me().replica_of != Some(primary);
+        self.with_role(|role, cx| role.become_replica(primary, cx));
+        if changes_shard {
+            self.join_shard(self.peers.nodes[primary].shard);
+        }
+        self.slot_states.step_down();
+        if self.peers.nodes[primary].writes_no_entries() {
+            // Without entries, the records of the slots would become outdated.
+            self.slot_states.on_log_dropped();
+        }
+        self.update_slots();
+        self.with_role(|role, cx| role.follow_primary(cx));
+        self.out
+            .actions
+            .extend(has_data_of_other_shard.then_some(Action::DisownData(former_shard)));
+    }
+
+    /// Joins the heir as soon as no move needs this node in its shard.
+    pub(super) fn join_heir(&mut self, env: Env) {
+        let Some(heir) = self.ownership.heir else { return };
+        if self.slot_states.any(|state| state.service != Service::Elsewhere) {
+            self.ownership.heir = None;
+            return;
+        }
+        let has_keys = |(slot, _)| env.keys.keys_in_slot(slot) > 0;
+        if self.routing.slots().importing().any(has_keys) || !self.slot_states.imports().is_empty()
+        {
+            log::warn!("This node has no slots, but stays in its shard: slots are moving to it");
+            self.ownership.heir = None;
+            return;
+        }
+        let is_keeper = self.slot_states.any(|state| state.is_kept());
+        let may_leave = match self.me().replica_of.map(|primary| &self.peers.nodes[primary]) {
+            // The primary needs its members for its last commit. So members leave after the
+            // primary.
+            Some(primary) => {
+                !is_keeper && (!self.role.has_members() || primary.is(NodeFlags::FAILING))
+            }
+            None if self.slot_states.led_term().is_none() => !is_keeper && self.ownership.is_loaded,
+            None => self.with_slot_map(env, |states, cx| states.map().may_end(cx).is_ok()),
+        };
+        if may_leave && let Some(primary) = self.leaders.primary(heir) {
+            self.reconfigure_as_replica_of(primary);
+        }
+    }
+
+    // ---- this node changes its shard
+
+    /// Sets the shard of a node. If the node is this node's primary, also sets the shard of this
+    /// node (Redis: updateShardId).
+    pub(super) fn set_shard(&mut self, index: NodeIndex, shard: ShardId) {
+        if self.peers.nodes.set_shard(index, shard) {
+            self.mark(Todo::LEADERS);
+        }
+        if self.me().replica_of == Some(index) && self.me().shard != shard {
+            let disown = Action::DisownData(self.me().shard);
+            self.join_shard(shard);
+            // If `index` is still a primary, this replica has only learned the ID of its shard. The
+            // data of this replica is still valid then.
+            self.out.actions.extend(self.peers.nodes[index].is_replica().then_some(disown));
+        }
+    }
+
+    /// Moves this node to another shard. This node forgets the members of its former shard.
+    pub(super) fn join_shard(&mut self, shard: ShardId) {
+        self.ownership.former_shards.insert(0, self.peers.nodes.me().shard);
+        self.ownership.former_shards.truncate(FORMER_SHARDS_MAX);
+        self.with_role(|role, cx| role.enter_shard(shard, cx));
+        self.store.note_new_shard();
+        self.slot_states.join(shard);
+        self.mark(Todo::LEADERS);
+        // The former shard keeps its slots. So an heir that this update finds does not count.
+        self.update_slots();
+        self.ownership.heir = None;
+    }
+
+    /// Makes this node, which has no slots, the primary of a shard of its own.
+    pub(super) fn found_empty_shard(&mut self, was_replica: bool, env: Env<'_>) {
+        self.with_role(|role, cx| role.become_primary(cx));
+        let shard = ShardId::random(&mut self.rng);
+        self.join_shard(shard);
+        self.role.end_manual_failover(&mut self.out);
+        self.with_role(|role, cx| role.follow_primary(cx));
+        if was_replica {
+            // The keys belong to the former primary.
+            let with_keys = all_slots().filter(|&slot| env.keys.keys_in_slot(slot) > 0);
+            self.out.actions.extend(with_keys.map(Action::DropSlotKeys));
+        }
+        self.mark(Todo::UPDATE_STATE);
+    }
+
+    /// Moves this node to a shard of its own, and deletes its keys in slices.
+    pub(super) fn leave_shard_with_keys(&mut self, env: Env) {
+        self.found_empty_shard(false, env);
+        self.discard_keys_of_others();
+    }
+
+    // ---- nodes are forgotten
+
+    /// Removes a node and all references to the node. A shard ends with its last node.
+    pub(crate) fn remove_node(&mut self, index: NodeIndex) {
+        let gone = self.peers.remove(index, &mut self.out);
+        self.role.on_node_removed(&gone, &self.peers.nodes);
+        self.mark(Todo::UPDATE_STATE);
+        if !gone.in_handshake() {
+            self.slot_states.give_up_dissolved();
+            self.update_slots();
+        }
+    }
+
+    /// Makes this node an empty primary that knows no other node (CLUSTER RESET).
+    pub(super) fn forget_everything(&mut self, kind: ResetKind, env: Env<'_>) {
+        let was_replica = self.me().is_replica();
+        self.with_role(|role, cx| role.become_primary(cx));
+        for node in self.peers.nodes.indexes() {
+            if node != self.myself() {
+                self.remove_node(node);
+            }
+        }
+        self.peers.reset();
+        if kind == ResetKind::Hard {
+            self.reset_identity();
+        }
+        self.leaders.forget_terms();
+        self.store.reset(&mut self.out);
+        self.shared.reset();
+        self.found_empty_shard(was_replica, env);
+        // An operator may now bring back the data files of any shard.
+        self.ownership.former_shards.clear();
+        self.slot_states.reset(self.me().shard);
+        self.update_slots();
+        if kind == ResetKind::Hard {
+            self.leaders.forget_epochs();
+        }
+    }
+
+    /// Sets the epochs to 0 and takes a new id (RESET HARD).
+    pub fn reset_identity(&mut self) {
+        // The file of the shared items names its node.
+        self.shared.request_save();
+        self.leaders.forget_epochs();
+        self.peers.nodes.me_mut().voted_epoch = Epoch(0);
+        let id = NodeId::random(&mut self.rng);
+        self.peers.nodes.rename(self.myself(), id);
+        self.mark(Todo::LEADERS);
+        self.peers.nodes.edit_me(|me| me.config_epoch = Epoch(0));
+        log::info!("configEpoch set to 0 via CLUSTER RESET HARD");
+        log::info!("Node hard reset, now I'm {id}");
+        self.with_role(|role, cx| role.restart_protocol(Default::default(), cx));
+        self.peers.note_first_place(&self.settings);
+    }
+
+    /// Processes the news that another node has forgotten this node. That completes CLUSTER LEAVE.
+    /// This node keeps its tables, because clients with an old map still need its redirects.
+    pub(super) fn on_forgotten(&mut self, env: Env) {
+        // A replica that was down when its shard ended still counts as a replica of this node.
+        let works = |replica| !self.nodes()[replica].is(NodeFlags::FAILING);
+        let is_followed = self.nodes().replicas_of(self.myself()).any(works);
+        let is_empty = self.me().is_primary() && !self.has_slots() && !self.slot_states.is_keeper();
+        if self.peers.is_leaving_cluster() && is_empty && !is_followed {
+            let epoch = self.leaders.current_epoch();
+            self.reset_identity();
+            self.leaders.note_epoch(epoch);
+            self.store.reset(&mut self.out);
+            self.shared.reset();
+            self.found_empty_shard(false, env);
+            self.peers.note_left();
+            self.out.actions.push(Action::DropData);
+            self.out.notify(Notice::HasLeft);
+        }
+    }
+}

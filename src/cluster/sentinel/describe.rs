@@ -1,0 +1,142 @@
+//! The fields of SENTINEL MASTER, REPLICAS and SENTINELS, in the order of Redis 7.2 (Redis:
+//! addReplySentinelRedisInstance). Fields about the links of a Sentinel describe the cluster bus.
+
+use super::{Asker, Kind, View};
+use crate::protocol::{Node, NodeFlags, Standing};
+
+/// The default of `replica-priority`. The nodes do not tell each other other values than 0.
+const PRIORITY: u32 = 100;
+
+/// Names and values. Sentinel sends numbers as strings, too.
+#[derive(Default)]
+struct Pairs(Vec<(&'static str, String)>);
+
+impl Pairs {
+    fn add(&mut self, name: &'static str, value: impl ToString) {
+        self.0.push((name, value.to_string()));
+    }
+}
+
+impl View<'_> {
+    pub fn describe(
+        &self,
+        kind: Kind,
+        node: &Node,
+        asker: Asker<'_>,
+    ) -> Vec<(&'static str, String)> {
+        let mut pairs = Pairs::default();
+        let (host, port) = self.address(kind, node, asker);
+        pairs.add("name", self.name_of(kind, node, asker));
+        pairs.add("ip", host);
+        pairs.add("port", port);
+        pairs.add("runid", node.id);
+        pairs.add("flags", self.flags(kind, node));
+        self.describe_link(kind, node, &mut pairs);
+        if kind != Kind::Sentinel {
+            pairs.add("info-refresh", self.age_ms(node, node.data_received_ms));
+            pairs.add("role-reported", if node.is_primary() { "master" } else { "slave" });
+            pairs.add("role-reported-time", self.now_ms.saturating_sub(node.created_ms));
+        }
+        match kind {
+            Kind::Primary => {
+                pairs.add("config-epoch", node.config_epoch);
+                pairs.add("num-slaves", self.instances(Kind::Replica).count());
+                pairs.add("num-other-sentinels", self.instances(Kind::Sentinel).count());
+                pairs.add("quorum", self.quorum());
+                pairs.add("failover-timeout", self.cluster.settings.manual_failover_ms);
+                // All replicas follow a new primary at once.
+                pairs.add("parallel-syncs", self.instances(Kind::Replica).count().max(1));
+            }
+            Kind::Replica => self.describe_replica(node, asker, &mut pairs),
+            Kind::Sentinel => {
+                pairs.add("last-hello-message", self.age_ms(node, node.data_received_ms));
+                pairs.add("voted-leader", "?");
+                pairs.add("voted-leader-epoch", 0);
+            }
+        }
+        pairs.0
+    }
+
+    /// The value of `master0` in INFO.
+    pub fn summary(&self, asker: Asker<'_>) -> String {
+        let status = match self.standing {
+            Standing::Current => "ok",
+            Standing::Unconfirmed | Standing::Contested => "sdown",
+            Standing::Failed => "odown",
+        };
+        let (host, port) = self.address(Kind::Primary, self.primary(), asker);
+        format!(
+            "name={},status={status},address={host}:{port},slaves={},sentinels={}",
+            self.name,
+            self.instances(Kind::Replica).count(),
+            self.instances(Kind::Sentinel).count() + 1
+        )
+    }
+
+    fn is_down(&self, kind: Kind, node: &Node) -> bool {
+        match kind {
+            Kind::Primary => self.standing != Standing::Current,
+            Kind::Replica => node.is(NodeFlags::FAILING) || !node.is_replica(),
+            Kind::Sentinel => node.is(NodeFlags::FAILING),
+        }
+    }
+
+    fn flags(&self, kind: Kind, node: &Node) -> String {
+        let has = |standing| kind == Kind::Primary && self.standing == standing;
+        let flags = [
+            (self.is_down(kind, node), "s_down"),
+            (has(Standing::Failed), "o_down"),
+            (true, kind.word()),
+            (node.is(NodeFlags::FAILING), "disconnected"),
+            (has(Standing::Contested), "failover_in_progress"),
+        ];
+        Vec::from_iter(flags.into_iter().filter_map(|(is_set, word)| is_set.then_some(word)))
+            .join(",")
+    }
+
+    /// The time since a packet of a node. `at_ms` is 0 if there was none.
+    fn age_ms(&self, node: &Node, at_ms: u64) -> u64 {
+        match node.is(NodeFlags::MYSELF) {
+            true => 0,
+            false => self.now_ms.saturating_sub(at_ms.max(node.created_ms)),
+        }
+    }
+
+    fn describe_link(&self, kind: Kind, node: &Node, pairs: &mut Pairs) {
+        let (is_pinged, timeout_ms) =
+            (node.ping_sent_ms != 0, self.cluster.settings.node_timeout_ms);
+        let silent_ms = self.age_ms(node, node.pong_received_ms);
+        pairs.add("link-pending-commands", u8::from(is_pinged));
+        pairs.add("link-refcount", 1);
+        pairs.add(
+            "last-ping-sent",
+            if is_pinged { self.age_ms(node, node.ping_sent_ms) } else { 0 },
+        );
+        pairs.add("last-ok-ping-reply", silent_ms);
+        pairs.add("last-ping-reply", silent_ms);
+        if self.is_down(kind, node) {
+            pairs.add("s-down-time", silent_ms.saturating_sub(timeout_ms));
+        }
+        if kind == Kind::Primary && self.standing == Standing::Failed {
+            pairs.add("o-down-time", self.age_ms(node, node.fail_ms));
+        }
+        pairs.add("down-after-milliseconds", timeout_ms);
+    }
+
+    fn describe_replica(&self, node: &Node, asker: Asker<'_>, pairs: &mut Pairs) {
+        let primary = self.primary();
+        // A replica announces the offset 0 until it has a complete copy.
+        let has_copy = node.replication_offset > 0 || primary.replication_offset == 0;
+        let is_silent = primary.is(NodeFlags::FAILING);
+        let is_linked = node.replica_of == Some(self.primary) && has_copy && !is_silent;
+        let down_ms = if is_silent { self.age_ms(primary, primary.data_received_ms) } else { 0 };
+        let (host, port) = self.address(Kind::Primary, primary, asker);
+        pairs.add("master-link-down-time", down_ms);
+        pairs.add("master-link-status", if is_linked { "ok" } else { "err" });
+        pairs.add("master-host", host);
+        pairs.add("master-port", port);
+        pairs.add("slave-priority", if node.is(NodeFlags::NOFAILOVER) { 0 } else { PRIORITY });
+        pairs.add("slave-repl-offset", node.replication_offset);
+        pairs.add("replica-announced", 1);
+    }
+}

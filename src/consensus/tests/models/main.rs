@@ -1,0 +1,5 @@
+//! The model checkers. Each explores the states of one protocol of this crate, within bounds.
+
+mod shard;
+mod shared;
+mod slot;

@@ -1,0 +1,149 @@
+//! Failovers, restarts, forces and lost shards.
+
+use redis_rust_consensus::slot_map::{Command, End, Keys};
+
+use super::Id;
+use super::bounds::{Bounds, Extra};
+use super::foreign::{new_epoch, note_new_epoch};
+use super::messages::Late;
+use super::node::{Event, Log, News, only};
+use super::promises::note_fault;
+use super::steps::{Stop, attempt};
+use super::world::{Link, REPLACED, Seat, State, World};
+use crate::shared::Shared;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Fault {
+    /// A replica with `log` and `map` wins. TAKEOVER is the case in which `map` is old.
+    FailOver { seat: Seat, log: Shared<Log>, map: News, runs_on: bool },
+    /// Some nodes without members restart at once, each from old data files.
+    Restart([Option<Shared<Log>>; 4]),
+    /// SETSLOT NODE names the node itself.
+    Force(Seat),
+    /// All nodes of a shard are lost, and the others will forget them.
+    Forget(Seat),
+}
+
+pub fn list(bounds: &Bounds, state: &State) -> Vec<Fault> {
+    let mut faults = restarts(bounds, state);
+    let is_calm = state.nodes[REPLACED].is_none();
+    for (seat, node) in state.leaders() {
+        let may_run_on = !bounds.has_members(node.shard) || bounds.allows(Extra::Linger);
+        for &log in state.logs[seat].iter() {
+            for &map in state.sent.iter() {
+                faults.push(Fault::FailOver { seat, log, map, runs_on: false });
+                if is_calm && may_run_on {
+                    faults.push(Fault::FailOver { seat, log, map, runs_on: true });
+                }
+            }
+        }
+        if bounds.allows(Extra::Force) && node.known.is_some_and(|it| it.owner != node.shard) {
+            faults.push(Fault::Force(seat));
+        }
+        let is_spare = !bounds.has_members(node.shard) || !may_have_newest_copy(state, seat);
+        if bounds.allows(Extra::Forget) && is_calm && is_spare && state.leaders().count() > 1 {
+            faults.push(Fault::Forget(seat));
+        }
+    }
+    faults
+}
+
+/// The promise for members needs the shard that has the newest stamp, and one that imports.
+pub fn may_have_newest_copy(state: &State, seat: Seat) -> bool {
+    let stamps = |seat: Seat| state.logs[seat].iter().map(|log| log.record.stamp());
+    let is_importing = |log: &Shared<Log>| matches!(log.record.keys, Keys::Importing { .. });
+    state.logs[seat].iter().any(is_importing)
+        || state.leaders().all(|(other, _)| stamps(other).min() <= stamps(seat).max())
+}
+
+/// A restarted primary with members must win again, which is a failover.
+fn restarts(bounds: &Bounds, state: &State) -> Vec<Fault> {
+    let mut groups = vec![[None; 4]];
+    for (seat, node) in state.primaries().filter(|(_, node)| !bounds.has_members(node.shard)) {
+        let without_node = groups.clone();
+        // A replaced primary does not have the files of its successor.
+        let logs = state.logs[Seat::from(node.shard)].iter();
+        for &log in logs.filter(|log| log.terms.of(node.shard) <= node.term) {
+            groups.extend(without_node.iter().copied().map(|mut group| {
+                group[seat] = Some(log);
+                group
+            }));
+        }
+    }
+    groups.into_iter().skip(1).map(Fault::Restart).collect()
+}
+
+pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(), Stop> {
+    state.budget.faults -= 1;
+    match fault {
+        Fault::FailOver { seat, log, map, runs_on } => {
+            vacate(world, state, seat, runs_on)?;
+            let last = only(&map.versions).max(log.record.version);
+            let mut term = state.node(seat).term.max(last.map_or(0, |it| it.epoch)) + 1;
+            if world.bounds.is_mixed() {
+                let epoch = new_epoch(state).max(term as u8);
+                world.apply(state, seat, Event::SetEpoch(epoch))?;
+                term = epoch.into();
+            }
+            let nonce = nonce(&world.bounds, state);
+            state.history.elections = 2.min(state.history.elections + 1);
+            world.apply(state, seat, Event::Win { map, log, term, nonce })?;
+            if world.bounds.is_mixed() {
+                note_new_epoch(state, seat);
+            }
+            note_fault(&world.bounds, state, seat as Id);
+        }
+        Fault::Restart(logs) => restart(world, state, logs)?,
+        Fault::Force(seat) => {
+            world.apply(state, seat, Event::Disconnect)?;
+            attempt(world, state, seat, Event::Execute(Command::SetNode(seat as Id)))?;
+        }
+        Fault::Forget(seat) => {
+            state.nodes[seat] = None;
+            world.end(state, seat, End::Forgotten);
+            note_fault(&world.bounds, state, seat as Id);
+        }
+    }
+    Ok(())
+}
+
+/// Only a late message can reach a later process. Otherwise equal nonces keep the states few.
+fn nonce(bounds: &Bounds, state: &State) -> u8 {
+    if bounds.allows(Extra::Late) { state.budget.faults + 1 } else { 0 }
+}
+
+/// Makes room for a new process at `seat`. The old process ends, or runs on with its connections.
+fn vacate(world: &mut World, state: &mut State, seat: Seat, runs_on: bool) -> Result<(), Stop> {
+    // The answer was true only for the log of the old process.
+    let has_answered = matches!(state.late, Some(Late::Answer { from, .. }) if from == seat as Id);
+    state.history.is_excused |= has_answered && !world.bounds.has_members(seat as Id);
+    let heir = if runs_on { Link::From(REPLACED) } else { Link::Closed };
+    for link in state.links.iter_mut().filter(|link| **link == Link::From(seat)) {
+        *link = heir;
+    }
+    if runs_on {
+        (state.nodes[REPLACED], state.links[REPLACED]) = (state.nodes[seat], state.links[seat]);
+        if world.bounds.has_members(seat as Id) {
+            world.apply(state, REPLACED, Event::LoseLease)?;
+        }
+    }
+    state.links[seat] = Link::Closed;
+    Ok(())
+}
+
+fn restart(
+    world: &mut World,
+    state: &mut State,
+    logs: [Option<Shared<Log>>; 4],
+) -> Result<(), Stop> {
+    state.history.elections = 2;
+    let mut shards = Vec::new();
+    for (seat, log) in logs.into_iter().enumerate() {
+        let Some(log) = log else { continue };
+        shards.push(state.node(seat).shard);
+        vacate(world, state, seat, false)?;
+        world.apply(state, seat, Event::Restart { log, nonce: nonce(&world.bounds, state) })?;
+    }
+    shards.into_iter().for_each(|shard| note_fault(&world.bounds, state, shard));
+    Ok(())
+}

@@ -1,0 +1,134 @@
+//! The ACL file (`aclfile`). It has one line per user, and does not support quotes. A line that
+//! begins with `#` is a comment. Loading replaces all users. If one line is wrong, no user changes.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+use base::io::disk::{self, disk};
+use base::text::strerror;
+
+use super::user::User;
+use super::{Acl, DEFAULT_USER, RuleContext, RuleError, RulesError, UserId, has_blanks};
+use crate::config::{Config, OPEN_BUS};
+
+/// All errors of a file, in Redis's words. Rules that may contain a password are left out.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FileErrors(pub String);
+
+impl Acl {
+    /// ACL LOAD: replaces all users with the users of `aclfile`. If the file lacks the default
+    /// user, this user gets all rights and the password of `requirepass`. Returns the existing
+    /// users whose rights have changed.
+    pub fn load(
+        &mut self,
+        config: &Config,
+        context: RuleContext<'_>,
+    ) -> Result<Vec<UserId>, FileErrors> {
+        self.load_except(config, context, |_| false)
+    }
+
+    /// Like [`Acl::load`], but neither adds, changes nor deletes a user whose name `stays` accepts.
+    pub fn load_except(
+        &mut self,
+        config: &Config,
+        context: RuleContext<'_>,
+        stays: impl Fn(&[u8]) -> bool,
+    ) -> Result<Vec<UserId>, FileErrors> {
+        let name = String::from_utf8_lossy(&config.aclfile);
+        let text = disk().read(&config.path(&config.aclfile)).map_err(|error| {
+            let words = strerror(&error);
+            FileErrors(format!("Error loading ACLs, opening file '{name}': {words}"))
+        })?;
+        let mut users = parse(&text, &name, context)?;
+        if !users.iter().any(|user| *user.name == *DEFAULT_USER) {
+            let mut default = User::with_all_rights(DEFAULT_USER);
+            default.set_passwords(&config.accepted_passwords());
+            users.push(default);
+        }
+        users.retain(|user| !stays(&user.name));
+        let is_closed = |user: &User| *user.name == *DEFAULT_USER && !user.is_open();
+        if context.forbids_password && users.iter().any(is_closed) {
+            return Err(FileErrors(format!("{name}: {OPEN_BUS}")));
+        }
+        let names: BTreeSet<Box<[u8]>> = users.iter().map(|user| user.name.clone()).collect();
+        let mut changed = Vec::new();
+        // New users are added before old users are removed, so that no new user gets the ID of an
+        // old one.
+        for user in users {
+            if let Some((id, known)) = self.by_name(&user.name)
+                && !known.has_rights_of(&user)
+            {
+                changed.push(id);
+            }
+            self.put(user);
+        }
+        let gone = self.ids.keys().filter(|name| !names.contains(*name) && !stays(name));
+        for name in gone.cloned().collect::<Vec<_>>() {
+            self.delete_user(&name);
+        }
+        Ok(changed)
+    }
+
+    /// ACL SAVE: writes all users to a file.
+    pub fn save(&self, path: &Path) -> io::Result<()> {
+        let mut text = Vec::new();
+        for user in self.iter() {
+            text.extend_from_slice(user.line());
+            text.push(b'\n');
+        }
+        disk::overwrite(path, &text)
+    }
+}
+
+fn parse(text: &[u8], file: &str, context: RuleContext<'_>) -> Result<Vec<User>, FileErrors> {
+    let mut users: Vec<User> = Vec::new();
+    let mut errors = String::new();
+    for (index, line) in text.split(|b| *b == b'\n').enumerate() {
+        let line = line.trim_ascii();
+        if line.is_empty() || line.starts_with(b"#") {
+            continue;
+        }
+        let number = index + 1;
+        let words: Vec<&[u8]> = line.split(|b| *b == b' ').map(<[u8]>::trim_ascii).collect();
+        let [b"user", name, rules @ ..] = words.as_slice() else {
+            errors += &format!(
+                "{file}:{number} should start with user keyword followed by the username. "
+            );
+            continue;
+        };
+        let shown = String::from_utf8_lossy(name);
+        if has_blanks(name) {
+            errors +=
+                &format!("'{file}:{number}: username '{shown}' contains invalid characters. ");
+        } else if users.iter().any(|user| *user.name == **name) {
+            errors += &format!("WARNING: Duplicate user '{shown}' found on line {number}. ");
+        } else {
+            let mut user = User::new(name, context.all_channels);
+            errors += &apply(&mut user, rules, context, &format!("{file}:{number}"));
+            users.push(user);
+        }
+    }
+    if errors.is_empty() {
+        return Ok(users);
+    }
+    errors += "WARNING: ACL errors detected, no change to the previously active ACL rules was \
+               performed";
+    Err(FileErrors(errors))
+}
+
+/// Applies the rules of a line. Returns the errors.
+fn apply(user: &mut User, rules: &[&[u8]], context: RuleContext<'_>, place: &str) -> String {
+    match user.apply_all(rules, context) {
+        Ok(()) => String::new(),
+        Err(RulesError::OpenSelector(_)) => {
+            format!("{place}: Unmatched parenthesis in selector definition.")
+        }
+        Err(RulesError::OpenBus) => format!("{place}: {OPEN_BUS}. "),
+        Err(RulesError::Rule(rule, error @ RuleError::UnknownName)) => {
+            let rule = String::from_utf8_lossy(&rule);
+            format!("{place}: Error in applying operation '{rule}': {error}. ")
+        }
+        Err(RulesError::Rule(_, error)) => format!("{place}: {error}. "),
+    }
+}

@@ -1,0 +1,233 @@
+//! Builds the contents of the append-only file from the log. Annotations contain the replication ID
+//! and the offset. So a node can continue with a partial synchronization after a restart. Redis
+//! ignores the annotations. A loader trusts them only if the checksum of the file is right
+//! (`checksum.rs`).
+
+use base::bounds::Bounds;
+use bytes::Bytes;
+use storage::keyspace::Sharding;
+use storage::log::{FileOnlyChange, FilePiece, Log, Position, ReplicationId, write_select};
+
+const PREFIX: &str = "#REPL:";
+
+/// Parses an annotation. Returns `None` if the annotation has another meaning, and `Some(None)` if
+/// the commands after it belong to no history.
+pub fn parse(annotation: &[u8]) -> Option<Option<Position>> {
+    let text = str::from_utf8(annotation.strip_prefix(PREFIX.as_bytes())?).ok()?;
+    Some(text.trim_end().split_once(':').and_then(|(id, offset)| {
+        let offset = Bounds::OWN.counter(offset.parse().ok()?)?;
+        Some(Position { id: ReplicationId::parse(id.as_bytes())?, offset })
+    }))
+}
+
+fn encode(position: &Position) -> Bytes {
+    format!("{PREFIX}{}:{}\r\n", position.id, position.offset).into()
+}
+
+/// The state of the annotations in the append-only file.
+#[derive(Debug, Default)]
+pub struct Annotator {
+    /// The replication ID and the offset at the end of the file, as a loader computes them from the
+    /// last annotation.
+    position: Option<Position>,
+    /// The database for the next command of the log, if the file still needs a SELECT before this
+    /// command.
+    select: Option<usize>,
+    sharding: Sharding,
+    /// The time of the last annotation without a command.
+    noted_s: u64,
+    pieces: Vec<Bytes>,
+}
+
+impl Annotator {
+    /// Begins a new part of the file. On a replica, `stream_db` is the database that the stream of
+    /// the primary has selected.
+    pub fn new(stream_db: Option<usize>) -> Annotator {
+        Annotator { select: stream_db, ..Annotator::default() }
+    }
+
+    /// Whether the annotations name the position of the file's end.
+    pub fn has_position(&self) -> bool {
+        self.position.is_some()
+    }
+
+    /// Lets the next contents end with the exact offset, even if the last annotation is recent.
+    pub fn end_delay(&mut self) {
+        self.noted_s = 0;
+    }
+
+    /// Whether the file needs an annotation, although it gets no new command. The history may have
+    /// ended, or PINGs for replicas may have increased the offset to `end`.
+    #[inline]
+    pub fn is_due(&self, id: Option<&ReplicationId>, end: u64, now_s: u64) -> bool {
+        match (id, &self.position) {
+            (Some(id), Some(position)) => {
+                now_s > self.noted_s && (position.offset != end || position.id != *id)
+            }
+            (Some(_), None) | (None, Some(_)) => true,
+            (None, None) => false,
+        }
+    }
+
+    /// Returns the next contents of the file: the log from `offset` on, and the changes that only
+    /// the file gets. `id` is the replication ID, if the data has a history.
+    pub fn collect(
+        &mut self,
+        log: &mut Log,
+        offset: u64,
+        id: Option<&ReplicationId>,
+        now_s: u64,
+    ) -> Vec<Bytes> {
+        self.sharding = log.sharding();
+        log.drain_for_file(offset, |piece| match piece {
+            FilePiece::Logged { at, bytes } => self.push_log(at, bytes, id),
+            FilePiece::FileOnly(change) => self.push_file_only(change),
+        });
+        let end = log.end();
+        match id {
+            Some(id) if self.is_due(Some(id), end, now_s) => {
+                self.note(id, end);
+                self.noted_s = now_s;
+            }
+            Some(_) => {}
+            None => self.leave_history(),
+        }
+        std::mem::take(&mut self.pieces)
+    }
+
+    fn push_log(&mut self, at: u64, bytes: Bytes, id: Option<&ReplicationId>) {
+        if bytes.is_empty() {
+            return;
+        }
+        match id {
+            Some(id) => {
+                let position = self.position.as_ref();
+                if position.is_none_or(|position| position.offset != at || position.id != *id) {
+                    self.note(id, at);
+                }
+                if let Some(position) = &mut self.position {
+                    position.offset = at + bytes.len() as u64;
+                }
+            }
+            None => self.leave_history(),
+        }
+        self.write_select();
+        self.pieces.push(bytes);
+    }
+
+    fn push_file_only(&mut self, change: FileOnlyChange) {
+        self.leave_history();
+        self.select = Some(change.stream_db);
+        self.pieces.push(change.bytes.into());
+    }
+
+    /// Notes in the file that the next commands belong to no history.
+    fn leave_history(&mut self) {
+        if self.position.take().is_some() {
+            self.pieces.push(format!("{PREFIX}\r\n").into());
+        }
+    }
+
+    /// Writes an annotation with the position of the next command.
+    fn note(&mut self, id: &ReplicationId, offset: u64) {
+        self.write_select();
+        let position = Position { id: id.clone(), offset };
+        self.pieces.push(encode(&position));
+        self.position = Some(position);
+    }
+
+    fn write_select(&mut self) {
+        if let Some(db) = self.select.take() {
+            // This SELECT is not in the log, so it must not count toward the offset.
+            self.leave_history();
+            let mut select = Vec::new();
+            write_select(&mut select, db, self.sharding);
+            self.pieces.push(select.into());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::log::Follower;
+
+    use super::*;
+
+    const ID: &str = "0123456789012345678901234567890123456789";
+
+    fn text(pieces: &[Bytes]) -> String {
+        let text = String::from_utf8(pieces.concat()).expect("text");
+        let words = text.split("\r\n").filter(|word| !word.starts_with(['$', '*']));
+        words.collect::<Vec<_>>().join(" ").replace(ID, "id")
+    }
+
+    #[test]
+    fn the_file_names_its_position() {
+        let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
+        let mut log = Log::default();
+        log.set_follower(Follower::File, true);
+        log.set_follower(Follower::Replicas, true);
+        let mut annotator = Annotator::default();
+        log.push(2, [&b"INCR"[..], b"a"].into_iter());
+        log.commit(true);
+        let begin = text(&annotator.collect(&mut log, 0, Some(&id), 1));
+        assert_eq!(begin, "#REPL:id:0 SELECT 2 INCR a ");
+        let offset = log.end();
+        log.push(2, [&b"INCR"[..], b"b"].into_iter());
+        log.commit(true);
+        assert_eq!(text(&annotator.collect(&mut log, offset, Some(&id), 1)), "INCR b ");
+        // Only replicas get a PING. The next annotation in the file counts its bytes.
+        let offset = log.end();
+        log.tell_replicas(&[b"PING"]);
+        let end = log.end();
+        assert!(annotator.is_due(Some(&id), end, 2));
+        let noted = text(&annotator.collect(&mut log, offset, Some(&id), 2));
+        assert_eq!(noted, format!("#REPL:id:{end} "));
+        assert!(!annotator.is_due(Some(&id), end, 9));
+        // The history ends.
+        log.push(2, [&b"INCR"[..], b"c"].into_iter());
+        log.commit(true);
+        assert_eq!(text(&annotator.collect(&mut log, end, None, 2)), "#REPL: INCR c ");
+    }
+
+    #[test]
+    fn the_blocks_of_a_backlog_are_full() {
+        let (mut log, mut annotator) = (Log::default(), Annotator::default());
+        log.set_follower(Follower::File, true);
+        log.set_follower(Follower::Replicas, true);
+        for _ in 0..100 {
+            // The changes of each turn fill a little more than half a block.
+            let offset = log.end();
+            (0..33).for_each(|_| log.append(&mut vec![b'x'; 1000]));
+            annotator.collect(&mut log, offset, None, 1);
+        }
+        assert!(log.memory() < log.end() * 11 / 10);
+    }
+
+    #[test]
+    fn own_changes_of_a_replica_stand_at_their_position() {
+        let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
+        let mut log = Log::default();
+        log.set_follower(Follower::File, true);
+        log.copy_primary(true);
+        let mut annotator = Annotator::new(Some(7));
+        log.append(&mut b"one ".to_vec());
+        log.push(2, [&b"INCR"[..], b"own"].into_iter());
+        log.commit_file_only(7);
+        log.append(&mut b"two ".to_vec());
+        let pieces = text(&annotator.collect(&mut log, 0, Some(&id), 1));
+        let own = "#REPL: SELECT 2 INCR own";
+        assert_eq!(pieces, format!("SELECT 7 #REPL:id:0 one {own} SELECT 7 #REPL:id:4 two "));
+        assert_eq!(log.end(), 8);
+    }
+
+    #[test]
+    fn annotations_are_parsed() {
+        let id = ReplicationId::parse(ID.as_bytes()).expect("an id");
+        let position = Position { id, offset: 12 };
+        assert_eq!(parse(&encode(&position)), Some(Some(position)));
+        assert_eq!(parse(b"#REPL:"), Some(None));
+        assert_eq!(parse(b"#REPL:x:1"), Some(None));
+        assert_eq!(parse(b"#TS:12"), None);
+    }
+}

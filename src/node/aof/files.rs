@@ -1,0 +1,572 @@
+//! The files of the append-only file: the manifest and the parts that it names. A new part is on
+//! the disk before the manifest names it. Replaced parts may be missing. A new part never
+//! overwrites a file that the manifest does not name. This module does not read the parts.
+
+use std::ffi::OsStr;
+use std::io::{self, ErrorKind};
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
+use base::io::descriptors::shell_word;
+use base::io::disk::{File, Mode, Replacement, disk, lost, parent};
+use base::text::strerror;
+
+use super::manifest::{BaseFormat, Manifest, Part};
+use super::synced_length;
+use crate::config::Config;
+
+/// The manifest and its directory.
+#[derive(Debug)]
+pub struct AofFiles {
+    /// The directory (appenddirname).
+    dir: PathBuf,
+    /// The beginning of all file names (appendfilename).
+    stem: Vec<u8>,
+    /// The path of an append-only file of Redis 6.
+    old_file: PathBuf,
+    /// Whether `old_file` is the base, and has not moved into the directory yet.
+    is_upgrading: bool,
+    manifest: Manifest,
+    /// Whether the current increment waits for its first base. Until then no manifest names the
+    /// increment, because the manifest on the disk belongs to older data.
+    waits_for_base: bool,
+}
+
+/// A part that must be loaded.
+#[derive(Clone, Debug)]
+pub struct PartFile {
+    /// The file's name in the directory.
+    pub name: String,
+    pub path: PathBuf,
+    pub bytes: u64,
+    pub is_base: bool,
+}
+
+impl AofFiles {
+    /// Reads the manifest, if it exists.
+    pub fn open(config: &Config) -> io::Result<AofFiles> {
+        let mut files = AofFiles::unread(config);
+        files.read()?;
+        Ok(files)
+    }
+
+    /// Finds the parts to load, without changing a file. An append-only file of Redis 6, which is
+    /// in `dir` itself, becomes the base.
+    pub fn for_load(config: &Config) -> io::Result<AofFiles> {
+        let mut files = AofFiles::open(config)?;
+        let AofFiles { manifest, stem, .. } = &files;
+        if manifest.is_empty() {
+            files.refuse_unlisted_parts()?;
+        }
+        // A crash may have interrupted `finish_upgrade` after the manifest was written.
+        let is_interrupted = manifest.increments().is_empty()
+            && manifest.base().is_some_and(|base| base.name == *stem)
+            && !disk().exists(&files.path(stem));
+        if disk().exists(&files.old_file) && (manifest.is_empty() || is_interrupted) {
+            files.manifest.take_over(&files.stem);
+            files.is_upgrading = true;
+        }
+        Ok(files)
+    }
+
+    /// Returns files with an empty manifest, without using the disk.
+    pub fn unread(config: &Config) -> AofFiles {
+        AofFiles {
+            dir: config.path(&config.appenddirname),
+            stem: config.appendfilename.clone(),
+            old_file: config.path(&config.appendfilename),
+            is_upgrading: false,
+            manifest: Manifest::default(),
+            waits_for_base: false,
+        }
+    }
+
+    /// Reads the manifest, if it exists.
+    pub fn read(&mut self) -> io::Result<()> {
+        match disk().read(&self.manifest_path()) {
+            Ok(text) => {
+                self.manifest = Manifest::parse(&text).map_err(|error| {
+                    let mut lines = error.report();
+                    let last = lines.pop().unwrap_or_default();
+                    lines.iter().for_each(|line| log::warn!("{line}"));
+                    let (path, remedy) = (self.manifest_path(), self.manifest_remedy());
+                    let words = format!("{}: {}. {remedy}", last.trim_end(), path.display());
+                    io::Error::new(ErrorKind::InvalidData, words)
+                })?;
+            }
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => {
+                let path = self.manifest_path();
+                let words = format!(
+                    "Fatal error: can't open the AOF manifest file {} for reading: {}",
+                    path.display(),
+                    strerror(&error)
+                );
+                return Err(io::Error::new(error.kind(), words));
+            }
+        }
+        Ok(())
+    }
+
+    /// Call this at a start without a manifest. Fails if parts with data exist, because the node
+    /// would start without their data and replace them.
+    fn refuse_unlisted_parts(&self) -> io::Result<()> {
+        let was_being_created = disk().exists(&self.creation_mark());
+        for entry in disk().list(&self.dir).unwrap_or_default() {
+            let Some(number) = self.part_number(entry.as_bytes()) else { continue };
+            let path = self.dir.join(entry);
+            let is_empty = disk().metadata(&path).is_ok_and(|metadata| metadata.bytes == 0);
+            if is_empty || (was_being_created && number == 1) {
+                continue;
+            }
+            return Err(io::Error::other(format!(
+                "The AOF manifest {} is missing, but {} exists. {}",
+                self.manifest_path().display(),
+                path.display(),
+                self.manifest_remedy()
+            )));
+        }
+        Ok(())
+    }
+
+    /// The advice for a missing or damaged manifest.
+    fn manifest_remedy(&self) -> String {
+        format!(
+            "Restore the manifest, or write it: a line 'file <name> seq <number> type b' for the \
+             newest base, then such a line with 'type i' for each incr file that this base has \
+             not replaced. {}",
+            self.how_to_drop_parts(0)
+        )
+    }
+
+    /// Tells the operator how to start without the part number `index`. Later parts depend on the
+    /// dropped part, so the advice drops them too.
+    pub fn how_to_drop_parts(&self, index: usize) -> String {
+        let (dir, manifest) = (shell_word(&self.dir), shell_word(&self.manifest_path()));
+        let old_file = shell_word(&self.old_file);
+        match index {
+            _ if self.is_upgrading => {
+                format!("To start without this data, use: mv {old_file} {old_file}.old")
+            }
+            // An empty manifest would stop the start too.
+            0 => format!("To start without this data, use: mv {dir} {dir}.old"),
+            _ => format!(
+                "To start without this data, remove the file's line and all later lines from \
+                 {manifest}, then use ./redis-check-aof {manifest}"
+            ),
+        }
+    }
+
+    /// The sequence number in the name of a part. `None` for other files.
+    fn part_number(&self, name: &[u8]) -> Option<u64> {
+        let rest = str::from_utf8(name.strip_prefix(&self.stem[..])?).ok()?;
+        if rest.is_empty() {
+            // A file of Redis 6 keeps its name.
+            return Some(0);
+        }
+        let (number, kind) = rest.strip_prefix('.')?.split_once('.')?;
+        match kind {
+            "base.rdb" | "base.aof" | "incr.aof" => number.parse().ok(),
+            _ => None,
+        }
+    }
+
+    /// Whether the manifest or a part was removed.
+    pub fn lacks_file(&self) -> bool {
+        let parts = self.manifest.parts().map(|part| self.path(&part.name));
+        parts.chain([self.manifest_path()]).any(|path| {
+            disk().metadata(&path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
+        })
+    }
+
+    /// Whether `file`, the last increment, was removed or replaced on the disk.
+    pub fn lacks_increment(&self, file: &File) -> bool {
+        let Some(last) = self.manifest.increments().last() else { return false };
+        match (disk().metadata(&self.path(&last.name)), file.metadata()) {
+            (Ok(named), Ok(open)) => named.id != open.id,
+            (Err(error), _) | (_, Err(error)) => matches!(
+                error.kind(),
+                ErrorKind::NotFound | ErrorKind::NotADirectory | ErrorKind::StaleNetworkFileHandle
+            ),
+        }
+    }
+
+    /// Moves a file of Redis 6 into the directory, if it is the base (Redis: aofUpgradePrepare).
+    /// Call this after the file is loaded.
+    pub fn finish_upgrade(&mut self) -> io::Result<()> {
+        if !std::mem::take(&mut self.is_upgrading) {
+            return Ok(());
+        }
+        self.save(self.manifest.clone())?;
+        let (old, new) = (&self.old_file, self.path(&self.stem));
+        disk()
+            .rename(old, &new)
+            .and_then(|()| disk().sync_directory(&self.dir))
+            .map_err(failed("Error trying to move the old AOF file", old))?;
+        log::info!(
+            "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
+            old.display(),
+            self.dir.display()
+        );
+        Ok(())
+    }
+
+    /// Creates the directory if it does not exist.
+    pub fn make_directory(&self) -> io::Result<()> {
+        let parent = parent(&self.dir);
+        let made = disk().create_directory(&self.dir).and_then(|()| disk().sync_directory(parent));
+        match made {
+            Err(error)
+                if error.kind() == ErrorKind::AlreadyExists
+                    && disk().metadata(&self.dir).is_ok_and(|dir| dir.is_directory) =>
+            {
+                Ok(())
+            }
+            made => made.map_err(failed("Can't open or create append-only dir", &self.dir)),
+        }
+    }
+
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// The path of a file in the directory.
+    pub fn path(&self, name: &[u8]) -> PathBuf {
+        self.dir.join(OsStr::from_bytes(name))
+    }
+
+    fn manifest_path(&self) -> PathBuf {
+        self.path(&[&self.stem, &b".manifest"[..]].concat())
+    }
+
+    fn temporary_manifest(&self) -> PathBuf {
+        self.path(&[b"temp-", &self.stem[..], b".manifest"].concat())
+    }
+
+    /// An empty file that exists from before the first part gets its name until a manifest is on
+    /// the disk. It tells a start that the manifest was never complete, and is not lost. The
+    /// temporary manifest cannot tell that, because a failed save removes it before the parts.
+    fn creation_mark(&self) -> PathBuf {
+        self.path(&[b"temp-", &self.stem[..], b".new"].concat())
+    }
+
+    /// Returns the parts to load, in order. Fails if a part is missing.
+    pub fn parts(&self) -> io::Result<Vec<PartFile>> {
+        let part_file = |(index, part): (usize, &Part)| {
+            let name = String::from_utf8_lossy(&part.name);
+            let path =
+                if self.is_upgrading { self.old_file.clone() } else { self.path(&part.name) };
+            let metadata = disk().metadata(&path).map_err(|error| {
+                let words = strerror(&error);
+                let words = format!(
+                    "Unable to obtain the AOF file {name} length. stat: {words}. Restore the file \
+                     from a backup. {}",
+                    self.how_to_drop_parts(index)
+                );
+                io::Error::new(error.kind(), words)
+            })?;
+            let is_base = index == 0 && self.manifest.base().is_some();
+            Ok(PartFile { name: name.into_owned(), path, bytes: metadata.bytes, is_base })
+        };
+        self.manifest.parts().enumerate().map(part_file).collect()
+    }
+
+    /// Replaces the manifest, first on the disk, then in memory.
+    fn save(&mut self, manifest: Manifest) -> io::Result<()> {
+        let path = self.manifest_path();
+        let unsaved = |error| failed("Error trying to write the AOF manifest file", &path)(error);
+        // The parts that the manifest names must be on the disk before it.
+        disk().sync_directory(&self.dir).map_err(unsaved)?;
+        let new = Replacement::with(self.temporary_manifest(), &manifest.to_text());
+        new.and_then(|new| new.sync()?.rename(&path)).map_err(|it| unsaved(it.error))?;
+        // From now on the new manifest is in use, even if the sync of the directory fails.
+        self.manifest = manifest;
+        disk().sync_directory(&self.dir).map_err(unsaved)
+    }
+
+    /// Syncs all parts and their names. Call this after a load, before any file changes. A killed
+    /// process may have left any of them unsynced, and the workers sync only what they write.
+    pub fn sync_parts(&self) -> io::Result<()> {
+        let words = "Can't sync the append-only file";
+        for PartFile { path, .. } in self.parts()? {
+            File::open(&path).and_then(|file| file.sync_all()).map_err(failed(words, &path))?;
+        }
+        let sync = |dir| disk().sync_directory(dir).map_err(failed(words, dir));
+        sync(&self.dir).and_then(|()| sync(parent(&self.dir)))
+    }
+
+    /// Opens the last increment, or creates the first one. Also returns its name.
+    pub fn open_increment(&mut self) -> io::Result<(File, String)> {
+        let Some(last) = self.manifest.increments().last() else { return self.begin_increment() };
+        let name = String::from_utf8_lossy(&last.name).into_owned();
+        let file = self.append_to(&last.name)?;
+        synced_length::limit_to_file(&file);
+        Ok((file, name))
+    }
+
+    /// Keeps later increments out of the manifest until they have a new base.
+    pub fn wait_for_base(&mut self) {
+        self.waits_for_base = true;
+    }
+
+    /// Whether the manifest belongs to older data.
+    pub fn waits_for_base(&self) -> bool {
+        self.waits_for_base
+    }
+
+    /// Removes the increment that waits for its base, if there is one.
+    pub fn remove_temporary_increment(&self) {
+        let _ = disk().remove(&self.path(&self.temporary_increment()));
+    }
+
+    /// Removes the temporary files of a killed node. An increment that has not got its base is kept
+    /// under another name, because no other file has its changes.
+    pub fn remove_leftovers(&self) {
+        // After an error, the increment keeps its name.
+        if self.free_name(&self.temporary_increment()).is_ok() {
+            self.remove_temporary_increment();
+        }
+        self.clean_up(&self.manifest);
+        let _ = disk().remove(&self.creation_mark());
+    }
+
+    /// Cleans up after an attempt to save the manifest `wanted`. Removes the parts that only
+    /// `wanted` names, and the temporary manifest.
+    fn clean_up(&self, wanted: &Manifest) {
+        let unused = wanted.parts().filter(|part| !self.manifest.parts().any(|it| it == *part));
+        for path in unused.map(|part| self.path(&part.name)).chain([self.temporary_manifest()]) {
+            // The file may not exist.
+            let _ = disk().remove(&path);
+        }
+    }
+
+    /// Creates an increment whose base does not exist yet. Also returns its name.
+    fn begin_before_base(&mut self) -> io::Result<(File, String)> {
+        self.make_directory()?;
+        // New parts must not get names that the manifest on the disk uses. If that manifest is
+        // damaged, the manifest in memory is enough.
+        self.read().or_else(|error| if self.manifest.is_empty() { Err(error) } else { Ok(()) })?;
+        let name = self.temporary_increment();
+        // An earlier attempt may have left bytes that belong to another base.
+        let file = self.create_empty(&name)?;
+        Ok((file, String::from_utf8_lossy(&name).into_owned()))
+    }
+
+    fn temporary_increment(&self) -> Vec<u8> {
+        [b"temp-", &self.stem[..], b".incr"].concat()
+    }
+
+    /// The size of all parts except the current increment.
+    pub fn other_bytes(&self) -> u64 {
+        let parts = self.parts().unwrap_or_default();
+        let others = parts.len().saturating_sub(1);
+        if self.waits_for_base { 0 } else { parts[..others].iter().map(|part| part.bytes).sum() }
+    }
+
+    /// Creates a new increment and adds it to the manifest. Also returns its name.
+    pub fn begin_increment(&mut self) -> io::Result<(File, String)> {
+        if self.waits_for_base {
+            return self.begin_before_base();
+        }
+        let mut manifest = self.manifest.clone();
+        let name = manifest.add_increment(&self.stem).name.clone();
+        let file = self.create_empty(&name)?;
+        self.save(manifest.clone()).inspect_err(|_| self.clean_up(&manifest))?;
+        Ok((file, String::from_utf8_lossy(&name).into_owned()))
+    }
+
+    fn create_empty(&self, name: &[u8]) -> io::Result<File> {
+        self.free_name(name)?;
+        let file = self.append_to(name)?;
+        synced_length::limit_to_file(&file);
+        Ok(file)
+    }
+
+    /// Frees the name of a new part. A crash, or a manifest that has lost a line, can leave a file
+    /// with this name.
+    fn free_name(&self, name: &[u8]) -> io::Result<()> {
+        let path = self.path(name);
+        lost::move_away(&path).map_err(failed("Can't rename the file", &path))
+    }
+
+    fn append_to(&self, name: &[u8]) -> io::Result<File> {
+        let path = self.path(name);
+        disk().open(&path, Mode::Append).map_err(failed("Can't open the append-only file", &path))
+    }
+
+    /// Makes the file `written` the new base. `written` must be complete and synced. The base
+    /// replaces all parts except the last `kept` increments. Returns the new name of the base.
+    /// After an error, `written` is removed.
+    pub fn replace_base(
+        &mut self,
+        written: &Path,
+        format: BaseFormat,
+        kept: usize,
+    ) -> io::Result<String> {
+        let mut manifest = self.manifest.clone();
+        let name = manifest.replace_base(&self.stem, format).name.clone();
+        manifest.retire_increments(if self.waits_for_base { 0 } else { kept });
+        if self.waits_for_base {
+            manifest.add_increment(&self.stem);
+        }
+        let new_parts = manifest.parts().filter(|part| self.manifest.parts().all(|it| it != *part));
+        let freed = new_parts.map(|part| &part.name).try_for_each(|name| self.free_name(name));
+        freed.inspect_err(|_| _ = disk().remove(written))?;
+        self.install(written, &name, manifest.clone()).inspect_err(|_| {
+            // The file may have its new name already.
+            let _ = disk().remove(written);
+            self.clean_up(&manifest);
+        })?;
+        self.waits_for_base = false;
+        Ok(String::from_utf8_lossy(&name).into_owned())
+    }
+
+    /// Gives the new parts their names, and saves the manifest that lists them.
+    fn install(&mut self, written: &Path, base: &[u8], manifest: Manifest) -> io::Result<()> {
+        if self.manifest.is_empty() {
+            let mark = self.creation_mark();
+            disk()
+                .open(&mark, Mode::Append)
+                .map(drop)
+                .and_then(|()| disk().sync_directory(&self.dir))
+                .map_err(failed("Can't open the AOF manifest file", &mark))?;
+        }
+        if self.waits_for_base
+            && let Some(last) = manifest.increments().last()
+        {
+            let increment = self.path(&last.name);
+            let words = "Error trying to rename the temporary AOF incr file";
+            let renamed = disk().rename(&self.path(&self.temporary_increment()), &increment);
+            renamed.map_err(failed(words, &increment))?;
+        }
+        disk()
+            .rename(written, &self.path(base))
+            .map_err(failed("Error trying to rename the temporary AOF base file", written))?;
+        self.save(manifest)?;
+        // Only the first base has a mark.
+        let _ = disk().remove(&self.creation_mark());
+        Ok(())
+    }
+
+    /// Removes the replaced parts, then their names from the manifest. So after a crash, the
+    /// manifest names all remaining parts. Returns the removed files, which are still open. Closing
+    /// them may take long, because that frees their space. After an error, the next rewrite tries
+    /// again.
+    pub fn remove_history(&mut self) -> Vec<File> {
+        self.try_remove_history().inspect_err(|error| log::warn!("{error}")).unwrap_or_default()
+    }
+
+    fn try_remove_history(&mut self) -> io::Result<Vec<File>> {
+        let mut removed = Vec::new();
+        // Redis may give a new increment the name of a history file.
+        let is_unused = |old: &&Part| self.manifest.parts().all(|part| part.name != old.name);
+        for part in self.manifest.history().iter().filter(is_unused) {
+            let (name, path) = (String::from_utf8_lossy(&part.name), self.path(&part.name));
+            log::info!("Removing the history file {name} in the background");
+            removed.extend(File::open(&path));
+            match disk().remove(&path) {
+                Err(error) if error.kind() != ErrorKind::NotFound => {
+                    return Err(failed("Can't remove the history file", &path)(error));
+                }
+                _ => {}
+            }
+        }
+        if !self.manifest.history().is_empty() {
+            let mut manifest = self.manifest.clone();
+            manifest.forget_history();
+            self.save(manifest).inspect_err(|_| self.clean_up(&self.manifest))?;
+        }
+        Ok(removed)
+    }
+}
+
+/// For `map_err`: adds what has failed, and for which path.
+fn failed<'a>(words: &'a str, path: &'a Path) -> impl FnOnce(io::Error) -> io::Error + 'a {
+    move |error| {
+        io::Error::new(error.kind(), format!("{words} {}: {}", path.display(), strerror(&error)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    fn open(dir: &Path) -> AofFiles {
+        AofFiles::for_load(&Config::default().dir(dir).expect("a directory")).expect("files")
+    }
+
+    fn names(files: &AofFiles) -> Vec<String> {
+        files.parts().expect("all parts").into_iter().map(|part| part.name).collect()
+    }
+
+    #[test]
+    fn a_rewrite_replaces_all_parts_but_the_newest() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut files = open(dir.path());
+        assert!(files.manifest().is_empty());
+        files.make_directory().expect("a directory");
+        assert_eq!(files.open_increment().expect("a file").1, "appendonly.aof.1.incr.aof");
+        assert_eq!(files.open_increment().expect("a file").1, "appendonly.aof.1.incr.aof");
+        files.begin_increment().expect("a file");
+        let written = dir.path().join("temporary");
+        fs::write(&written, "base").expect("a file");
+        let base = files.replace_base(&written, BaseFormat::Rdb, 1).expect("a base");
+        let expected = [&*base, "appendonly.aof.2.incr.aof"];
+        assert_eq!(names(&files), expected);
+        assert_eq!(files.try_remove_history().expect("a manifest").len(), 1);
+        assert!(!files.path(b"appendonly.aof.1.incr.aof").exists());
+        assert_eq!(names(&open(dir.path())), expected);
+        fs::remove_file(files.path(base.as_bytes())).expect("a file");
+        let error = files.parts().expect_err("a part is missing").to_string();
+        assert!(error.contains("1.base.rdb length. stat: No such file or directory"), "{error}");
+    }
+
+    #[test]
+    fn the_manifest_names_an_increment_after_its_first_base() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut files = open(dir.path());
+        files.make_directory().expect("a directory");
+        files.wait_for_base();
+        files.begin_increment().expect("a file");
+        assert!(open(dir.path()).manifest().is_empty());
+        files.begin_increment().expect("a file");
+        let written = dir.path().join("temporary");
+        fs::write(&written, "base").expect("a file");
+        files.replace_base(&written, BaseFormat::Rdb, 1).expect("a base");
+        let expected = ["appendonly.aof.1.base.rdb", "appendonly.aof.1.incr.aof"];
+        assert_eq!(names(&open(dir.path())), expected);
+    }
+
+    #[test]
+    fn a_history_file_stays_if_it_is_also_an_increment() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let files = open(dir.path());
+        files.make_directory().expect("a directory");
+        fs::write(files.path(b"a"), "commands").expect("a file");
+        fs::write(files.manifest_path(), "file a seq 1 type h\nfile a seq 1 type i\n")
+            .expect("a file");
+        open(dir.path()).try_remove_history().expect("a manifest");
+        assert_eq!(names(&open(dir.path())), ["a"]);
+    }
+
+    #[test]
+    fn a_file_of_redis_6_becomes_the_base() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let old = dir.path().join("appendonly.aof");
+        fs::write(&old, "commands").expect("a file");
+        let mut files = open(dir.path());
+        assert_eq!(names(&files), ["appendonly.aof"]);
+        files.make_directory().and_then(|()| files.finish_upgrade()).expect("a manifest");
+        assert!(!old.exists());
+        // A crash happened after the manifest was written and before the file was moved.
+        fs::rename(files.path(b"appendonly.aof"), &old).expect("a file");
+        open(dir.path()).finish_upgrade().expect("a manifest");
+        assert!(!old.exists());
+        // A later file with the old name is not touched.
+        fs::write(&old, "other").expect("a file");
+        open(dir.path()).finish_upgrade().expect("a manifest");
+        assert!(old.exists());
+    }
+}

@@ -1,0 +1,335 @@
+//! The manifest: a text file that lists the parts of the append-only file in their order. Reads and
+//! writes the format of Redis 7, and chooses names and numbers for new parts.
+
+use std::fmt;
+
+use base::text::{is_base_name, is_space, repr_into, split_args};
+
+/// The longest line with its line end (Redis: MANIFEST_MAX_LINE).
+const LINE_BYTES_MAX: usize = 1024;
+/// The minimum number of words in a line: three names with their values.
+const LINE_WORDS_MIN: usize = 6;
+
+/// One of the files that make up the append-only file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// The name of the file in the directory of the append-only file.
+    pub name: Vec<u8>,
+    /// The sequence number among the parts of the same type. Never 0.
+    pub seq: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BaseFormat {
+    Rdb,
+    /// A file of commands.
+    Aof,
+}
+
+/// All parts of the append-only file.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Manifest {
+    /// The keyspace at the time of the last rewrite.
+    base: Option<Part>,
+    /// Parts that rewrites have replaced, newest first. Their files can be deleted.
+    history: Vec<Part>,
+    /// The commands after the base, oldest first. Their sequence numbers increase.
+    increments: Vec<Part>,
+    /// The highest sequence number of a base so far.
+    base_seq: i64,
+    /// The highest sequence number of an increment so far.
+    increment_seq: i64,
+}
+
+/// The reason why a manifest is invalid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mistake {
+    Empty,
+    /// A line is too long or has no line end.
+    LongLine,
+    /// A line does not consist of pairs of words, or one of the three required values is missing.
+    Format,
+    /// A file name contains a directory.
+    Path,
+    SecondBase,
+    /// The sequence number of an increment is not higher than the one before it.
+    Order,
+    /// The type is not `b`, `h` or `i`.
+    Type,
+}
+
+/// A mistake with its line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ManifestError {
+    pub mistake: Mistake,
+    /// The number of the line, from 1, and its text. `None` if the line could not be read.
+    pub line: Option<(usize, Vec<u8>)>,
+}
+
+impl fmt::Display for Mistake {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Mistake::Empty => "Found an empty AOF manifest",
+            Mistake::LongLine => "The AOF manifest file contains too long line",
+            Mistake::Format => "Invalid AOF manifest file format",
+            Mistake::Path => "File can't be a path, just a filename",
+            Mistake::SecondBase => "Found duplicate base file information",
+            Mistake::Order => "Found a non-monotonic sequence number",
+            Mistake::Type => "Unknown AOF file type",
+        })
+    }
+}
+
+impl ManifestError {
+    /// The messages that Redis logs for this mistake.
+    pub fn report(&self) -> Vec<String> {
+        let mut lines = vec!["\n*** FATAL AOF MANIFEST FILE ERROR ***\n".to_string()];
+        if let Some((number, text)) = &self.line {
+            lines.push(format!("Reading the manifest file, at line {number}\n"));
+            lines.push(format!(">>> '{}'\n", String::from_utf8_lossy(text)));
+        }
+        lines.push(format!("{}\n", self.mistake));
+        lines
+    }
+}
+
+impl Manifest {
+    pub fn parse(text: &[u8]) -> Result<Manifest, ManifestError> {
+        let mut manifest = Manifest::default();
+        if text.is_empty() {
+            return Err(ManifestError { mistake: Mistake::Empty, line: None });
+        }
+        for (index, line) in text.split_inclusive(|&byte| byte == b'\n').enumerate() {
+            if line.starts_with(b"#") {
+                continue;
+            }
+            if !line.ends_with(b"\n") || line.len() > LINE_BYTES_MAX {
+                return Err(ManifestError { mistake: Mistake::LongLine, line: None });
+            }
+            let line = trimmed(line);
+            manifest.read_line(line).map_err(|mistake| ManifestError {
+                mistake,
+                line: Some((index + 1, line.to_vec())),
+            })?;
+        }
+        Ok(manifest)
+    }
+
+    fn read_line(&mut self, line: &[u8]) -> Result<(), Mistake> {
+        let words = split_args(line).ok_or(Mistake::Format)?;
+        if words.len() < LINE_WORDS_MIN || !words.len().is_multiple_of(2) {
+            return Err(Mistake::Format);
+        }
+        let (mut name, mut seq, mut kind) = (None, 0, None);
+        for pair in words.chunks_exact(2) {
+            // Unknown names may belong to later versions. They are ignored.
+            match &*pair[0].to_ascii_lowercase() {
+                b"file" if !is_base_name(&pair[1]) => return Err(Mistake::Path),
+                b"file" => name = Some(pair[1].clone()),
+                b"seq" => seq = leading_number(&pair[1]),
+                b"type" => kind = pair[1].first().copied(),
+                _ => {}
+            }
+        }
+        let (Some(name), 1.., Some(kind)) = (name, seq, kind) else { return Err(Mistake::Format) };
+        self.add(kind, Part { name, seq })
+    }
+
+    fn add(&mut self, kind: u8, part: Part) -> Result<(), Mistake> {
+        match kind {
+            b'b' if self.base.is_some() => return Err(Mistake::SecondBase),
+            b'b' => {
+                self.base_seq = part.seq;
+                self.base = Some(part);
+            }
+            b'h' => self.history.push(part),
+            b'i' if part.seq <= self.increment_seq => return Err(Mistake::Order),
+            b'i' => {
+                self.increment_seq = part.seq;
+                self.increments.push(part);
+            }
+            _ => return Err(Mistake::Type),
+        }
+        Ok(())
+    }
+
+    /// Returns the manifest as text: first the base, then the history, then the increments.
+    pub fn to_text(&self) -> Vec<u8> {
+        let mut text = Vec::new();
+        let base = self.base.iter().map(|part| (part, 'b'));
+        let history = self.history.iter().map(|part| (part, 'h'));
+        let increments = self.increments.iter().map(|part| (part, 'i'));
+        for (part, kind) in base.chain(history).chain(increments) {
+            text.extend_from_slice(b"file ");
+            match part.name.iter().any(needs_quotes) {
+                true => repr_into(&mut text, &part.name),
+                false => text.extend_from_slice(&part.name),
+            }
+            text.extend_from_slice(format!(" seq {} type {kind}\n", part.seq).as_bytes());
+        }
+        text
+    }
+
+    pub fn base(&self) -> Option<&Part> {
+        self.base.as_ref()
+    }
+
+    /// The parts to load after the base, in order.
+    pub fn increments(&self) -> &[Part] {
+        &self.increments
+    }
+
+    pub fn history(&self) -> &[Part] {
+        &self.history
+    }
+
+    /// The parts to load, in order.
+    pub fn parts(&self) -> impl Iterator<Item = &Part> {
+        self.base.iter().chain(&self.increments)
+    }
+
+    /// Whether there is no part to load.
+    pub fn is_empty(&self) -> bool {
+        self.base.is_none() && self.increments.is_empty()
+    }
+
+    /// Makes a file of Redis 6 the base.
+    pub fn take_over(&mut self, name: &[u8]) {
+        self.base = Some(Part { name: name.to_vec(), seq: 1 });
+        self.base_seq = 1;
+    }
+
+    /// Adds a new base. The old one moves to the history. `stem` is the directive `appendfilename`.
+    pub fn replace_base(&mut self, stem: &[u8], format: BaseFormat) -> &Part {
+        self.history.splice(0..0, self.base.take());
+        self.base_seq = self.base_seq.saturating_add(1);
+        let suffix = match format {
+            BaseFormat::Rdb => "rdb",
+            BaseFormat::Aof => "aof",
+        };
+        let name = [stem, format!(".{}.base.{suffix}", self.base_seq).as_bytes()].concat();
+        self.base.insert(Part { name, seq: self.base_seq })
+    }
+
+    /// Adds a new increment after all others. `stem` is the directive `appendfilename`.
+    pub fn add_increment(&mut self, stem: &[u8]) -> &Part {
+        let name_of = |seq: i64| [stem, format!(".{seq}.incr.aof").as_bytes()].concat();
+        // The history may have higher numbers, if the manifest was read without increments.
+        let replaced = self.history.iter().filter(|part| part.name == name_of(part.seq));
+        let last_seq = replaced.map(|part| part.seq).fold(self.increment_seq, i64::max);
+        // In an edited manifest, the name of a part may have another number than its line.
+        let is_free = |seq: &i64| self.parts().all(|part| part.name != name_of(*seq));
+        self.increment_seq =
+            (last_seq.saturating_add(1)..i64::MAX).find(is_free).unwrap_or(i64::MAX);
+        let name = name_of(self.increment_seq);
+        self.increments.push(Part { name, seq: self.increment_seq });
+        &self.increments[self.increments.len() - 1]
+    }
+
+    /// Moves all increments except the last `kept` ones to the history. The new base replaces them.
+    pub fn retire_increments(&mut self, kept: usize) {
+        let retired = self.increments.len().saturating_sub(kept);
+        self.history.splice(0..0, self.increments.drain(..retired));
+    }
+
+    pub fn forget_history(&mut self) {
+        self.history.clear();
+    }
+}
+
+/// Removes blanks at both ends.
+fn trimmed(line: &[u8]) -> &[u8] {
+    let is_blank = |byte: &u8| matches!(byte, b' ' | b'\t' | b'\r' | b'\n');
+    let start = line.iter().position(|byte| !is_blank(byte)).unwrap_or(line.len());
+    let end = line.iter().rposition(|byte| !is_blank(byte)).map_or(start, |last| last + 1);
+    &line[start..end]
+}
+
+/// The number at the start of a text, or 0 (C: atoll).
+fn leading_number(text: &[u8]) -> i64 {
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    str::from_utf8(&text[..digits]).ok().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+}
+
+/// Whether a file name that contains this byte is written in quotes (Redis: sdsneedsrepr).
+fn needs_quotes(byte: &u8) -> bool {
+    matches!(byte, b'\\' | b'"' | b'\'') || is_space(*byte) || !(b' '..=b'~').contains(byte)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn mistake(text: &str) -> Mistake {
+        Manifest::parse(text.as_bytes()).expect_err("a mistake").mistake
+    }
+
+    #[test]
+    fn a_manifest_of_redis() {
+        let text = b"file a.2.base.rdb seq 2 type b\nfile a.1.incr.aof seq 1 type h\n\
+            file a.4.incr.aof seq 4 type i\nfile a.6.incr.aof seq 6 type i\n";
+        let manifest = Manifest::parse(text).unwrap();
+        assert_eq!(manifest.base().unwrap().name, b"a.2.base.rdb");
+        assert_eq!(manifest.history()[0].seq, 1);
+        assert_eq!(manifest.increments().iter().map(|part| part.seq).collect::<Vec<_>>(), [4, 6]);
+        assert_eq!(manifest.to_text(), text);
+    }
+
+    #[test]
+    fn comments_case_and_unknown_names_are_ignored() {
+        let text = b"# a comment\nFILE a SEQ 1 TYPE base new value\n# another, without an end";
+        let manifest = Manifest::parse(text).unwrap();
+        assert_eq!(manifest.to_text(), b"file a seq 1 type b\n");
+        assert!(Manifest::parse(b"#\n").unwrap().is_empty());
+    }
+
+    #[test]
+    fn mistakes() {
+        assert_eq!(mistake(""), Mistake::Empty);
+        assert_eq!(mistake("\n"), Mistake::Format);
+        assert_eq!(mistake("file a seq 1 type"), Mistake::LongLine);
+        assert_eq!(mistake("file a seq 1 type\n"), Mistake::Format);
+        assert_eq!(mistake("file a seq 1 type i newkey\n"), Mistake::Format);
+        assert_eq!(mistake("filx a seq 1 type i\n"), Mistake::Format);
+        assert_eq!(mistake("file a seq 0 type i\n"), Mistake::Format);
+        assert_eq!(mistake("file \"a seq 1 type i\n"), Mistake::Format);
+        assert_eq!(mistake("file a/b seq 1 type i\n"), Mistake::Path);
+        assert_eq!(mistake("file a seq 1 type x\n"), Mistake::Type);
+        let twice = "file a seq 1 type b\nfile b seq 2 type b\n";
+        assert_eq!(mistake(twice), Mistake::SecondBase);
+        let order = "file a seq 2 type i\nfile b seq 1 type i\n";
+        assert_eq!(mistake(order), Mistake::Order);
+        let long = format!("file a seq 1 type b {}\n", "x y ".repeat(300));
+        assert_eq!(mistake(&long), Mistake::LongLine);
+        let report = Manifest::parse(b"file a seq 1 type b\n !!!\n").unwrap_err().report();
+        assert_eq!(report[1..3], ["Reading the manifest file, at line 2\n", ">>> '!!!'\n"]);
+    }
+
+    #[test]
+    fn a_rewrite() {
+        let mut manifest = Manifest::default();
+        manifest.take_over(b"a");
+        assert_eq!(manifest.add_increment(b"a").name, b"a.1.incr.aof");
+        assert_eq!(manifest.add_increment(b"a").name, b"a.2.incr.aof");
+        assert_eq!(manifest.replace_base(b"a", BaseFormat::Rdb).name, b"a.2.base.rdb");
+        manifest.retire_increments(1);
+        let expected = b"file a.2.base.rdb seq 2 type b\nfile a.1.incr.aof seq 1 type h\n\
+            file a seq 1 type h\nfile a.2.incr.aof seq 2 type i\n";
+        assert_eq!(manifest.to_text(), expected);
+        manifest.forget_history();
+        assert_eq!(manifest.parts().count(), 2);
+    }
+
+    proptest! {
+        #[test]
+        fn any_file_name_survives_a_round_trip(name in prop::collection::vec(any::<u8>(), 1..40)) {
+            prop_assume!(is_base_name(&name));
+            let mut manifest = Manifest::default();
+            manifest.replace_base(&name, BaseFormat::Aof);
+            manifest.add_increment(&name);
+            prop_assert_eq!(Manifest::parse(&manifest.to_text()), Ok(manifest));
+        }
+    }
+}

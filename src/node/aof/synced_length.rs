@@ -1,0 +1,41 @@
+//! Records how many bytes of an increment of the append-only file are on the disk. A power loss
+//! cannot damage these bytes. So the next load can tell a power loss from other damage.
+//!
+//! The length is a decimal number in an extended attribute, so the file keeps Redis's format. It is
+//! a lower bound. Some file systems have no extended attributes, and a copy of the file may lack
+//! them. Then the length is 0.
+
+use base::io::disk::File;
+
+const ATTRIBUTE: &str = "user.redis-rust.synced";
+/// The number of digits of `u64::MAX`.
+const DIGITS_MAX: usize = 20;
+
+/// Whether the byte at the position `at` is known to have been synced. If the file is shorter than
+/// the recorded length, another program has truncated it. Then nothing is known.
+pub fn covers(file: &File, at: u64) -> bool {
+    let synced = read(file);
+    at < synced && file.bytes_now().is_ok_and(|bytes| synced <= bytes)
+}
+
+/// Returns the recorded length in bytes, or 0.
+fn read(file: &File) -> u64 {
+    let mut digits = [0; DIGITS_MAX];
+    let count = file.attribute(ATTRIBUTE, &mut digits[..]).unwrap_or(0);
+    str::from_utf8(&digits[..count]).ok().and_then(|digits| digits.parse().ok()).unwrap_or(0)
+}
+
+/// Records that the first `bytes` bytes of the file are synced.
+pub fn write(file: &File, bytes: u64) {
+    // After an error, the old length is still a lower bound.
+    let _ = file.set_attribute(ATTRIBUTE, bytes.to_string().as_bytes());
+}
+
+/// Reduces the recorded length to the length of the file. Call this before appending to a file that
+/// may have been truncated.
+pub fn limit_to_file(file: &File) {
+    let bytes = file.bytes_now().unwrap_or(0);
+    if read(file) > bytes {
+        write(file, bytes);
+    }
+}

@@ -1,0 +1,423 @@
+//! Sends messages to subscribers. Each message is encoded once per protocol version and appended to
+//! the output of each receiver. If a command of the receiver is running, the message follows its
+//! reply. In EXEC, it follows all replies (Redis: pending_push_messages).
+
+use base::glob;
+use base::limits::{SHARED_OVERFLOW_BYTES_MIN, SHARED_PUSH_BYTES_MIN};
+use base::numbers::parse_i64;
+use base::resp::{Encoded, Protocol, Reply, encode_push};
+use base::slots::Slot;
+use bytes::Bytes;
+use storage::keyspace::events::Event;
+use storage::keyspace::journal::Changes;
+
+use super::{Kind, Name, Pubsub, Topic};
+use crate::clients::client::{Blocked, ClientFlags};
+use crate::clients::{Client, Clients, Env, Slots, WriteList};
+
+/// A push message. It is encoded when the first receiver of each protocol version needs it.
+#[derive(Debug)]
+pub struct Push<'a> {
+    parts: &'a [&'a [u8]],
+    encoded: [Option<Bytes>; 2],
+}
+
+impl<'a> Push<'a> {
+    /// Creates a push message from bulk strings. In RESP2 it is an array.
+    pub fn new(parts: &'a [&'a [u8]]) -> Self {
+        Push { parts, encoded: [None, None] }
+    }
+
+    /// Creates a push message for one client, whose protocol version is known.
+    pub fn encoded(bytes: Bytes) -> Push<'static> {
+        Push { parts: &[], encoded: [Some(bytes.clone()), Some(bytes)] }
+    }
+
+    #[inline]
+    fn bytes(&mut self, protocol: Protocol) -> &Bytes {
+        let parts = self.parts;
+        self.encoded[protocol as usize]
+            .get_or_insert_with(|| Bytes::from(encode_push(protocol, parts)))
+    }
+}
+
+/// A message and its channel.
+struct Publication<'a> {
+    /// Whether the channel is a shard channel.
+    sharded: bool,
+    channel: &'a [u8],
+    message: &'a [u8],
+}
+
+/// Keyspace events of this node.
+#[derive(Clone, Copy)]
+pub struct Events<'a> {
+    pub list: &'a [Event],
+    /// The events wait until the changes of this turn are committed.
+    pub turn: u64,
+    pub source: EventSource,
+}
+
+/// The origin of a keyspace event.
+#[derive(Clone, Copy)]
+struct EventOrigin {
+    /// Only users of this database get the event.
+    db: usize,
+    /// The event waits until the changes of this turn are committed.
+    turn: u64,
+    source: EventSource,
+}
+
+/// The node on which an event has happened. A client of the standalone port gets the events of all
+/// primaries. Any other client gets those of its node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum EventSource {
+    ThisPrimary,
+    ThisReplica,
+    OtherPrimary,
+}
+
+/// The possible receivers of messages. This borrows only some fields of [`Clients`], so that the
+/// subscriptions can be read at the same time.
+struct Outbox<'a> {
+    env: &'a Env<'a>,
+    slots: &'a mut Slots,
+    write_list: &'a mut Vec<usize>,
+    /// The messages wait until the changes of this turn are committed. 0 means no wait.
+    after_turn: u64,
+    running: Option<&'a mut Client>,
+    /// Tokens of the receivers whose output exceeds a limit.
+    overfull: Vec<usize>,
+}
+
+impl Outbox<'_> {
+    fn send_to_all(
+        &mut self,
+        receivers: &[u32],
+        parts: &[&[u8]],
+        event: Option<EventOrigin>,
+    ) -> usize {
+        let mut push = Push::new(parts);
+        for token in receivers.iter().map(|&token| token as usize) {
+            if event.is_none_or(|event| self.gets_event(token, event)) {
+                self.send(token, &mut push);
+            }
+        }
+        receivers.len()
+    }
+
+    fn gets_event(&self, token: usize, event: EventOrigin) -> bool {
+        let listed = self.slots.get(token).and_then(Option::as_deref);
+        listed.or(self.running.as_deref()).is_some_and(|client| {
+            let hidden = match client.sees_one_server() {
+                true => EventSource::ThisReplica,
+                false => EventSource::OtherPrimary,
+            };
+            event.source != hidden && client.may_use_db(self.env.acl, event.db)
+        })
+    }
+
+    #[inline]
+    fn send(&mut self, token: usize, push: &mut Push<'_>) {
+        let Some(Some(client)) = self.slots.get_mut(token) else {
+            if let Some(client) = &mut self.running {
+                client.defer_push(push);
+            }
+            return;
+        };
+        if !client.takes_pushes() {
+            return;
+        }
+        if matches!(client.blocked, Some(Blocked::Script)) {
+            client.defer_push(push);
+            if client.exceeds_class_limit(self.env) {
+                self.overfull.push(token);
+            }
+            return;
+        }
+        let bytes = push.bytes(client.reply.protocol);
+        client.held_messages.add(self.after_turn, client.reply.output.pending());
+        client.push(bytes);
+        // The reply buffer alone never exceeds a limit.
+        if client.reply.output.sealed_bytes() > 0 && client.exceeds_class_limit(self.env) {
+            self.overfull.push(token);
+        }
+        if !client.is(ClientFlags::PENDING_WRITE | ClientFlags::PENDING_PUSH) {
+            client.flags |= ClientFlags::PENDING_PUSH;
+            self.write_list.push(token);
+        }
+    }
+}
+
+impl Client {
+    /// Informs the client that the node has ended a subscription.
+    fn push_subscription(&mut self, kind: &[u8], channel: &[u8], left: usize) {
+        let mut reply = Reply { protocol: self.reply.protocol, ..Reply::default() };
+        reply.subscription(kind, Some(channel), left);
+        let encoded = Bytes::from(std::mem::take(reply.output.tail()));
+        if matches!(self.blocked, Some(Blocked::Script)) {
+            self.pushes.extend_from_slice(&encoded);
+        } else if self.takes_pushes() {
+            self.push(&encoded);
+        }
+    }
+
+    /// Stores a push message until the running command of the client has replied.
+    fn defer_push(&mut self, push: &mut Push<'_>) {
+        self.pushes.extend_from_slice(push.bytes(self.push_protocol()));
+    }
+
+    /// Appends a push message to the output, even after CLIENT REPLY OFF.
+    #[inline]
+    fn push(&mut self, encoded: &Bytes) {
+        let output = &mut self.reply.output;
+        output.ensure_tail();
+        let (used, room) = output.tail_size();
+        let fits = encoded.len() <= room - used;
+        if encoded.len() >= SHARED_PUSH_BYTES_MIN
+            || !fits && encoded.len() >= SHARED_OVERFLOW_BYTES_MIN
+        {
+            output.push_shared(encoded.clone());
+        } else {
+            output.append(encoded);
+            self.output_peak = self.output_peak.max(output.tail().len());
+        }
+    }
+}
+
+impl Clients {
+    /// The subscriptions of the client's port.
+    pub(in crate::clients) fn pubsub_of(&self, client: &Client) -> &Pubsub {
+        if client.is(ClientFlags::SENTINEL) { &self.sentinel_pubsub } else { &self.pubsub }
+    }
+
+    fn pubsub_mut(&mut self, client: &Client) -> &mut Pubsub {
+        if client.is(ClientFlags::SENTINEL) { &mut self.sentinel_pubsub } else { &mut self.pubsub }
+    }
+
+    /// Returns the client's number of subscriptions, for the reply.
+    pub fn subscribe(&mut self, client: &mut Client, kind: Kind, name: &[u8]) -> usize {
+        self.pubsub_mut(client).subscribe(client.token, kind, name);
+        self.count_subscriptions(client).in_replies(kind)
+    }
+
+    /// Returns the client's number of subscriptions, for the reply.
+    pub fn unsubscribe(&mut self, client: &mut Client, kind: Kind, name: &[u8]) -> usize {
+        self.pubsub_mut(client).unsubscribe(client.token, kind, name);
+        self.count_subscriptions(client).in_replies(kind)
+    }
+
+    /// Ends one subscription of this kind. Returns its name, and the same as `unsubscribe`.
+    pub fn unsubscribe_any(&mut self, client: &mut Client, kind: Kind) -> (Option<Name>, usize) {
+        let name = self.pubsub_mut(client).unsubscribe_any(client.token, kind);
+        (name, self.count_subscriptions(client).in_replies(kind))
+    }
+
+    pub(in crate::clients) fn unsubscribe_all(&mut self, client: &mut Client) {
+        if client.is(ClientFlags::PUBSUB) {
+            self.pubsub_mut(client).forget(client.token);
+            self.count_subscriptions(client);
+        }
+    }
+
+    /// Updates the flags and the memory of a client whose subscriptions have changed.
+    fn count_subscriptions(&self, client: &mut Client) -> super::Counts {
+        let counts = self.pubsub_of(client).counts(client.token);
+        client.flags.set(ClientFlags::PUBSUB, counts.total() > 0);
+        client.reply.is_subscriber = client.is(ClientFlags::PUBSUB);
+        client.subscription_bytes = self.pubsub_of(client).client_bytes(client.token);
+        counts
+    }
+
+    /// Ends all subscriptions to the channels of a slot that has moved to another node, and informs
+    /// the clients (Redis: removeChannelsInSlot).
+    pub fn drop_slot_channels(&mut self, env: &Env<'_>, slot: Slot) {
+        while let Some((channel, receivers)) = self.pubsub.drop_channel_of(slot) {
+            for token in receivers.into_iter().map(|token| token as usize) {
+                let Some(mut client) = self.take(token) else { continue };
+                let left = self.count_subscriptions(&mut client).shard_channels;
+                client.push_subscription(b"sunsubscribe", &channel, left);
+                self.put_back(client);
+                self.list_for_writing(token);
+                self.check_output_limits(env, token);
+                self.recount(env.config, token);
+            }
+        }
+    }
+
+    /// Sends a message to the subscribers of a channel and of matching patterns. Returns the number
+    /// of receivers (Redis: pubsubPublishMessage). If the reply of the running client waits for the
+    /// commit point, the message waits, too.
+    pub fn publish(
+        &mut self,
+        env: &Env<'_>,
+        running: Option<&mut Client>,
+        sharded: bool,
+        channel: &[u8],
+        message: &[u8],
+    ) -> usize {
+        self.publish_from(None, env, running, Publication { sharded, channel, message })
+    }
+
+    /// Sends an event to the subscribers on `sentinel-port`. Its text depends on the receiver.
+    pub fn publish_to_sentinel_port(
+        &mut self,
+        env: &Env<'_>,
+        channel: &[u8],
+        message: impl Fn(&Client) -> String,
+    ) {
+        let pubsub = &self.sentinel_pubsub;
+        let direct = pubsub.kinds[Kind::Channel as usize].receivers(channel);
+        let mut receivers: Vec<_> = direct.iter().map(|&token| (token, None)).collect();
+        for topic in pubsub.matching(channel) {
+            receivers.extend(topic.receivers.iter().map(|&it| (it, Some(topic.name.clone()))));
+        }
+        for (token, pattern) in receivers {
+            let Some(text) = self.get(token as usize).map(&message) else { continue };
+            let parts: &[&[u8]] = match &pattern {
+                None => &[b"message", channel, text.as_bytes()],
+                Some(pattern) => &[b"pmessage", pattern, channel, text.as_bytes()],
+            };
+            self.push_to(env, None, token as usize, &mut Push::new(parts));
+        }
+    }
+
+    /// Like `publish`, but the message may be a keyspace event.
+    fn publish_from(
+        &mut self,
+        event: Option<EventOrigin>,
+        env: &Env<'_>,
+        running: Option<&mut Client>,
+        Publication { sharded, channel, message }: Publication<'_>,
+    ) -> usize {
+        let (mut outbox, pubsub) = self.outbox(env, running);
+        outbox.after_turn = outbox.after_turn.max(event.map_or(0, |event| event.turn));
+        let (kind, word): (_, &[u8]) =
+            if sharded { (Kind::Shard, b"smessage") } else { (Kind::Channel, b"message") };
+        let receivers = pubsub.kinds[kind as usize].receivers(channel);
+        let mut count = outbox.send_to_all(receivers, &[word, channel, message], event);
+        let matching = || pubsub.matching(channel).take(if sharded { 0 } else { usize::MAX });
+        for topic in matching() {
+            let parts = [&b"pmessage"[..], &topic.name, channel, message];
+            count += outbox.send_to_all(&topic.receivers, &parts, event);
+        }
+        let mut grown: Vec<u32> = Vec::new();
+        if env.config.maxmemory_clients != 0 {
+            grown.extend(receivers.iter().chain(matching().flat_map(|topic| &topic.receivers)));
+        }
+        let overfull = outbox.overfull;
+        overfull.into_iter().for_each(|token| self.check_output_limits(env, token));
+        grown.into_iter().for_each(|token| self.recount(env.config, token as usize));
+        count
+    }
+
+    /// Sends the invalidation messages for `modified`, and keyspace events. The running client gets
+    /// the events first (Redis: trackingHandlePendingKeyInvalidations).
+    pub fn announce_changes(
+        &mut self,
+        env: &Env<'_>,
+        mut running: Option<&mut Client>,
+        changes: &Changes,
+        events: Events<'_>,
+    ) {
+        let deferred =
+            |running: &Option<&mut Client>| running.as_ref().map_or(0, |c| c.pushes.len());
+        let before = deferred(&running);
+        if self.tracking.is_in_use() {
+            self.invalidate_modified(env, &mut running, changes);
+        }
+        let invalidations = deferred(&running) - before;
+        self.publish_events(env, running.as_deref_mut(), events);
+        if let Some(client) = running {
+            client.pushes[before..].rotate_left(invalidations);
+        }
+    }
+
+    /// Sends each event to its channels (Redis: notifyKeyspaceEvent).
+    fn publish_events(
+        &mut self,
+        env: &Env<'_>,
+        mut running: Option<&mut Client>,
+        Events { list, turn, source }: Events<'_>,
+    ) {
+        for event in list {
+            let origin = EventOrigin { db: event.db, turn, source };
+            event.messages(env.config.notify_keyspace_events, |channel, message| {
+                let publication = Publication { sharded: false, channel, message };
+                self.publish_from(Some(origin), env, running.as_deref_mut(), publication);
+                if source == EventSource::ThisPrimary && self.has_feeds() {
+                    self.feed(env, origin, channel, message);
+                }
+            });
+        }
+    }
+
+    /// Sends an event to the entries that have subscribers for events.
+    fn feed(&mut self, env: &Env<'_>, origin: EventOrigin, channel: &[u8], message: &[u8]) {
+        let (feeds, mut db) = (std::mem::take(&mut self.feeds), itoa::Buffer::new());
+        let (mut outbox, _) = self.outbox(env, None);
+        outbox.after_turn = origin.turn;
+        outbox.send_to_all(&feeds, &[db.format(origin.db).as_bytes(), channel, message], None);
+        let overfull = outbox.overfull;
+        self.feeds = feeds;
+        overfull.into_iter().for_each(|token| self.check_output_limits(env, token));
+    }
+
+    /// Publishes an event that has come over a feed.
+    pub fn publish_fed(&mut self, env: &Env<'_>, push: Encoded<'_>) {
+        let mut parts = push.elements().filter_map(Encoded::string);
+        if let [Some(db), Some(channel), Some(message)] = std::array::from_fn(|_| parts.next())
+            && let Some(Ok(db)) = parse_i64(db).map(usize::try_from)
+        {
+            let origin = Some(EventOrigin { db, turn: 0, source: EventSource::OtherPrimary });
+            self.publish_from(origin, env, None, Publication { sharded: false, channel, message });
+        }
+    }
+
+    /// Sends a push message to one client.
+    pub(in crate::clients) fn push_to(
+        &mut self,
+        env: &Env<'_>,
+        running: Option<&mut Client>,
+        token: usize,
+        push: &mut Push<'_>,
+    ) {
+        let (mut outbox, _) = self.outbox(env, running);
+        outbox.send(token, push);
+        if !outbox.overfull.is_empty() {
+            self.check_output_limits(env, token);
+        }
+        self.recount(env.config, token);
+    }
+
+    fn outbox<'a>(
+        &'a mut self,
+        env: &'a Env<'a>,
+        running: Option<&'a mut Client>,
+    ) -> (Outbox<'a>, &'a Pubsub) {
+        let outbox = Outbox {
+            env,
+            slots: &mut self.slots,
+            write_list: &mut self.write_lists[WriteList::Pushes as usize],
+            after_turn: running.as_ref().map_or(0, |client| client.waits_for_turn),
+            running,
+            overfull: Vec::new(),
+        };
+        (outbox, &self.pubsub)
+    }
+}
+
+impl Pubsub {
+    /// The number of messages that PUBLISH to a channel sends on this node.
+    pub fn count_receivers(&self, channel: &[u8]) -> usize {
+        let by_pattern: usize = self.matching(channel).map(|topic| topic.receivers.len()).sum();
+        self.receivers(Kind::Channel, channel) + by_pattern
+    }
+
+    /// Iterates over the patterns that match a channel.
+    fn matching<'a>(&'a self, channel: &'a [u8]) -> impl Iterator<Item = &'a Topic> {
+        let patterns = &self.kinds[Kind::Pattern as usize];
+        let matching = patterns.names.values().filter(move |name| glob::matches(name, channel));
+        matching.filter_map(|name| patterns.by_name.get(name))
+    }
+}

@@ -1,0 +1,45 @@
+//! Who may use the client port and the cluster bus, as far as the directives decide that. The
+//! password and the secret can each have an old value besides the new one, so that a rolling update
+//! can change them.
+
+use super::Config;
+
+/// The old value that says that there was no password, or no secret. An empty text cannot say this,
+/// because CONFIG GET shows an unset directive as an empty text.
+pub(super) const NO_VALUE: &[u8] = b"none";
+
+/// Why a node with seeds cannot have a password.
+pub const OPEN_BUS: &str = "with cluster-seeds and a password, the cluster bus must be \
+    closed, because anybody who reaches it could join, and get the password and the keys. Set \
+    cluster-secret or tls-cluster. If only the nodes can reach the bus, set \
+    cluster-allow-open-bus to yes";
+
+/// The new value first. `None` stands for peers that have no value.
+fn accepted<'a>(new: Option<&'a [u8]>, old: Option<&'a [u8]>) -> Vec<Option<&'a [u8]>> {
+    let mut values = vec![new];
+    values.extend(old.map(|old| (old != NO_VALUE).then_some(old)));
+    values.dedup();
+    values
+}
+
+impl Config {
+    /// `requirepass` and `requirepass-old`. With `None` among them, no password is needed.
+    pub fn accepted_passwords(&self) -> Vec<Option<&[u8]>> {
+        accepted(self.requirepass.plain(), self.requirepass_old.plain())
+    }
+
+    /// `cluster-secret` and `cluster-secret-old`. With `None` among them, no secret is needed.
+    pub(crate) fn accepted_secrets(&self) -> Vec<Option<&[u8]>> {
+        accepted(self.cluster_secret.as_deref(), self.cluster_secret_old.as_deref())
+    }
+
+    /// Whether the node has a bus that asks a peer for neither a secret nor a certificate.
+    pub(crate) fn has_open_bus(&self) -> bool {
+        self.has_bus() && !self.tls_cluster && self.accepted_secrets().contains(&None)
+    }
+
+    /// Whether the client port must stay open to everybody, for the reason [`OPEN_BUS`].
+    pub fn forbids_password(&self) -> bool {
+        self.has_open_bus() && !self.cluster_seeds.is_empty() && !self.cluster_allow_open_bus
+    }
+}

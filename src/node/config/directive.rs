@@ -1,0 +1,272 @@
+//! The type of a directive: its names, its flags, and the action that a change needs. The table of
+//! all directives is in `directives`.
+
+use super::Config;
+use super::setting::{Before, Message, Rewrite, Setting};
+
+bitflags::bitflags! {
+    /// How a directive may be used.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct Flags: u16 {
+        /// Only configuration files and the command line may set the directive.
+        const IMMUTABLE = 1;
+        /// The slow log and MONITOR do not show the value.
+        const SENSITIVE = 1 << 1;
+        /// Crash reports show the directive.
+        const DEBUG = 1 << 2;
+        /// CONFIG GET shows the directive only for its exact name, not for patterns.
+        const HIDDEN = 1 << 3;
+        /// CONFIG SET needs the permission of enable-protected-configs.
+        const PROTECTED = 1 << 4;
+        /// The value has several words.
+        const MULTI_ARG = 1 << 5;
+        /// CONFIG SET is refused while a snapshot or an append-only file is being loaded.
+        const DENY_LOADING = 1 << 6;
+        /// Setting the same value again counts as a change, because the content of the named file
+        /// may be new.
+        const VOLATILE = 1 << 7;
+        /// The directive tunes something that this server does not have. If the configuration
+        /// contains it, the log says so at the start.
+        const WITHOUT_EFFECT = 1 << 8;
+        /// CONFIG GET shows the alias only for its exact name, not for patterns.
+        const HIDDEN_ALIAS = 1 << 9;
+        /// CONFIG SET on the standalone port changes all nodes. Never for a path, an address, TLS
+        /// or a secret, nor for a directive whose action concerns the process or can fail.
+        const SHARABLE = 1 << 10;
+    }
+}
+
+/// The action that the node must perform when CONFIG SET changes a directive. Directives without an
+/// action take effect when they are next read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Apply {
+    /// Listen on another TCP port.
+    Port,
+    /// Listen on another port for HTTP.
+    HttpPort,
+    /// Listen on other addresses.
+    Bind,
+    /// Listen for TLS on another port.
+    TlsPort,
+    /// Read certificates and TLS options again.
+    Tls,
+    /// Raise the process's limit of open files, if necessary.
+    MaxClients,
+    /// Run the cron tasks at another rate.
+    Hz,
+    /// Change the level and the format of the log.
+    Log,
+    /// Hide user data in the log, or show it.
+    HideUserData,
+    /// Write the server log and nodes.conf in the new directory.
+    Dir,
+    /// Evict keys until the new limit is met.
+    MaxMemory,
+    /// Count the memory of all clients again.
+    MaxMemoryClients,
+    /// Close the subscribers of the Sentinel port that need a login now.
+    SentinelLogin,
+    /// Update whether writes and replies depend on replicas.
+    GoodReplicas,
+    /// Start or stop the append-only file.
+    AppendOnly,
+    /// Delete old append-only files.
+    AofAutoGc,
+    /// Install or remove the crash handlers.
+    CrashLog,
+    /// Start or stop the timer of the watchdog.
+    Watchdog,
+    /// Set the process's new score in the kernel.
+    OomScoreAdj,
+    /// Resize the backlog.
+    ReplBacklogSize,
+    /// Show the new process title.
+    ProcTitle,
+    /// Start or stop the allocator's background thread.
+    JemallocBgThread,
+    /// End a running defragmentation, or begin the next one at once.
+    ActiveDefrag,
+    /// Change the processor time of a running defragmentation.
+    DefragShare,
+    /// Update this node's cluster flags.
+    ClusterFlags,
+    /// Announce other ports to the cluster.
+    ClusterPorts,
+    /// Announce another address to the cluster.
+    ClusterIp,
+    /// Announce another host name to the cluster.
+    ClusterHostname,
+    /// Announce another human-readable name to the cluster.
+    ClusterNodename,
+}
+
+impl Apply {
+    /// The error reply to CONFIG SET if the action fails. Most actions with the text "unknown
+    /// error" cannot fail.
+    pub fn failure(self) -> &'static str {
+        match self {
+            Apply::Port | Apply::HttpPort => "Unable to listen on this port. Check server logs.",
+            Apply::Bind => "Failed to bind to specified addresses.",
+            Apply::TlsPort | Apply::Tls => "Unable to update TLS configuration. Check server logs.",
+            Apply::AppendOnly => "Unable to turn on AOF. Check server logs.",
+            Apply::OomScoreAdj => "Failed to set current oom_score_adj. Check server logs.",
+            Apply::ProcTitle => "failed to set process title",
+            Apply::MaxClients => {
+                "The event loop API used by Redis is not able to handle the specified number of \
+                 clients"
+            }
+            Apply::Hz
+            | Apply::Log
+            | Apply::HideUserData
+            | Apply::Dir
+            | Apply::MaxMemory
+            | Apply::MaxMemoryClients
+            | Apply::GoodReplicas
+            | Apply::AofAutoGc
+            | Apply::CrashLog
+            | Apply::Watchdog
+            | Apply::ReplBacklogSize
+            | Apply::JemallocBgThread
+            | Apply::ActiveDefrag
+            | Apply::DefragShare
+            | Apply::ClusterFlags
+            | Apply::ClusterPorts
+            | Apply::ClusterIp
+            | Apply::ClusterHostname
+            | Apply::SentinelLogin
+            | Apply::ClusterNodename => "unknown error",
+        }
+    }
+}
+
+/// A row of the table. Only the type of `rule` depends on the field's type.
+pub struct Row<R> {
+    pub name: &'static str,
+    pub alias: Option<&'static str>,
+    pub flags: Flags,
+    pub apply: Option<Apply>,
+    pub rule: R,
+}
+
+pub const fn row<R>(name: &'static str, rule: R) -> Row<R> {
+    Row { name, alias: None, flags: Flags::empty(), apply: None, rule }
+}
+
+impl<R: Copy> Row<R> {
+    pub const fn alias(mut self, alias: &'static str) -> Self {
+        self.alias = Some(alias);
+        self
+    }
+
+    pub const fn flags(mut self, flags: Flags) -> Self {
+        self.flags = self.flags.union(flags);
+        self
+    }
+
+    pub const fn immutable(self) -> Self {
+        self.flags(Flags::IMMUTABLE)
+    }
+
+    pub const fn sharable(self) -> Self {
+        self.flags(Flags::SHARABLE)
+    }
+
+    pub const fn hidden(self) -> Self {
+        self.flags(Flags::HIDDEN)
+    }
+
+    pub(crate) const fn hidden_alias(self, alias: &'static str) -> Self {
+        self.alias(alias).flags(Flags::HIDDEN_ALIAS)
+    }
+
+    pub(crate) const fn without_effect(self) -> Self {
+        self.flags(Flags::WITHOUT_EFFECT)
+    }
+
+    pub const fn words(self) -> Self {
+        self.flags(Flags::MULTI_ARG)
+    }
+
+    pub const fn apply(mut self, apply: Apply) -> Self {
+        self.apply = Some(apply);
+        self
+    }
+}
+
+/// Where a directive's value comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// A configuration file or the command line.
+    Load,
+    /// CONFIG SET, or a method of [`Config`].
+    Set,
+}
+
+type SetFn = fn(&mut Config, &[&[u8]], Source) -> Result<bool, Message>;
+
+pub struct Directive {
+    /// The name in files, CONFIG GET and CONFIG SET.
+    pub name: &'static str,
+    /// Another name that is accepted too: an older one, or that of Valkey or Redis 8.
+    pub alias: Option<&'static str>,
+    pub flags: Flags,
+    /// The action that a change needs.
+    pub apply: Option<Apply>,
+    set: SetFn,
+    get: fn(&Config) -> Vec<u8>,
+    rewrite: fn(&Config, &Config) -> Rewrite,
+}
+
+impl Directive {
+    pub const fn new<R: Copy>(
+        row: &Row<R>,
+        set: SetFn,
+        get: fn(&Config) -> Vec<u8>,
+        rewrite: fn(&Config, &Config) -> Rewrite,
+    ) -> Self {
+        Directive {
+            name: row.name,
+            alias: row.alias,
+            flags: row.flags,
+            apply: row.apply,
+            set,
+            get,
+            rewrite,
+        }
+    }
+
+    /// Parses `args` and sets the field. Returns whether the value changed.
+    pub fn set(
+        &self,
+        config: &mut Config,
+        args: &[&[u8]],
+        source: Source,
+    ) -> Result<bool, Message> {
+        let changed = (self.set)(config, args, source)?;
+        Ok(changed || self.flags.contains(Flags::VOLATILE))
+    }
+
+    /// The value that CONFIG GET shows.
+    pub fn get(&self, config: &Config) -> Vec<u8> {
+        (self.get)(config)
+    }
+
+    /// The lines that CONFIG REWRITE writes for the directive.
+    pub fn rewrite(&self, config: &Config, default: &Config) -> Rewrite {
+        (self.rewrite)(config, default)
+    }
+}
+
+/// Sets one field. Every directive's `set` function calls it. Returns whether the value changed.
+pub(crate) fn set_field<T: Setting>(
+    field: &mut T,
+    rule: &T::Rule,
+    args: &[&[u8]],
+    source: Source,
+) -> Result<bool, Message> {
+    let before = Before { value: &*field, adding: source == Source::Load };
+    let value = T::parse(rule, args, before)?;
+    let changed = value != *field;
+    *field = value;
+    Ok(changed)
+}

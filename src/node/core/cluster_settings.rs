@@ -1,0 +1,322 @@
+//! Creates the cluster settings from the configuration, and applies changes to them.
+
+use std::net::SocketAddr;
+
+use base::io::clock;
+use base::slots::Slot;
+use cluster::autopilot::{self, Autopilot};
+use cluster::{
+    Cluster, Copied, Deployment, EndpointType, Env, ForClients, KeyNames, Seed, Settings,
+};
+use storage::keyspace::Free;
+
+use super::{Core, Task};
+use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
+
+/// Without cluster-port, the bus port is the client port plus this number (Redis:
+/// CLUSTER_PORT_INCR).
+pub const BUS_PORT_OFFSET: u16 = 10_000;
+
+/// The ports that a node listens on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Ports {
+    /// The port for clients without TLS, or 0 if there is none.
+    pub client: u16,
+    /// The port for clients with TLS, or 0 if there is none.
+    pub tls: u16,
+    /// The port for the cluster bus, or 0 without cluster mode.
+    pub bus: u16,
+    /// `sentinel-port` and `sentinel-tls-port`.
+    pub sentinel: [u16; 2],
+    /// `standalone-port` and `standalone-tls-port`.
+    pub standalone: [u16; 2],
+}
+
+impl Ports {
+    /// Whether an address of this node is on a port of Sentinel.
+    pub fn is_sentinel(&self, address: SocketAddr) -> bool {
+        self.sentinel.contains(&address.port())
+    }
+
+    /// Whether an address of this node is on a standalone port.
+    pub fn is_standalone(&self, address: SocketAddr) -> bool {
+        self.standalone.contains(&address.port())
+    }
+
+    #[inline]
+    pub fn has_standalone(&self) -> bool {
+        self.standalone != [0; 2]
+    }
+
+    /// Whether an address for clients belongs to `port` or `tls-port`.
+    pub fn is_ordinary(&self, address: SocketAddr) -> bool {
+        !self.is_sentinel(address) && !self.is_standalone(address)
+    }
+}
+
+/// Returns the cluster settings of a node that listens on these ports.
+pub fn cluster_settings(config: &Config, ports: Ports) -> Settings {
+    let text = |value: &Option<Vec<u8>>| -> Option<Box<str>> {
+        value.as_ref().map(|v| String::from_utf8_lossy(v).into_owned().into())
+    };
+    let or = |announced: u16, own: u16| if announced != 0 { announced } else { own };
+    Settings {
+        group: text(&config.failover_group),
+        deployment: Deployment::new(
+            &config.cluster_name.name,
+            config.cluster_name.other.as_deref(),
+        ),
+        seeds: seeds(config, ports),
+        node_timeout_ms: config.cluster_node_timeout,
+        ping_interval_ms: config.cluster_ping_interval,
+        gossip_percent: config.cluster_message_gossip_perc as usize,
+        forget_seconds: config.cluster_blacklist_ttl,
+        manual_failover_ms: config.cluster_manual_failover_timeout,
+        require_full_coverage: config.cluster_require_full_coverage,
+        allow_reads_when_down: config.cluster_allow_reads_when_down,
+        allow_pubsubshard_when_down: config.cluster_allow_pubsubshard_when_down,
+        replica_no_failover: config.cluster_replica_no_failover
+            || config.failover_group.is_some() && config.replica_priority == 0,
+        replica_age_ms_max: replica_age_ms_max(config),
+        replicas_to_ack: config.min_replicas_to_ack,
+        replica_keeps_data: config.replica_keep_data != ReplicaKeepData::No,
+        migration_barrier: config.cluster_migration_barrier as usize,
+        allow_replica_migration: config.cluster_allow_replica_migration,
+        link_send_buffer_bytes_max: config.cluster_link_sendbuf_limit as usize,
+        preferred_endpoint: match config.cluster_preferred_endpoint_type {
+            ClusterEndpointType::Ip => EndpointType::Ip,
+            ClusterEndpointType::Hostname => EndpointType::Hostname,
+            ClusterEndpointType::UnknownEndpoint => EndpointType::Unknown,
+        },
+        announce_ip: text(&config.cluster_announce_ip),
+        hostname: text(&config.cluster_announce_hostname).unwrap_or_default(),
+        human_name: text(&config.cluster_announce_human_nodename).unwrap_or_default(),
+        for_clients: ForClients {
+            ipv4: text(&config.cluster_announce_client_ipv4).unwrap_or_default(),
+            ipv6: text(&config.cluster_announce_client_ipv6).unwrap_or_default(),
+            port: config.cluster_announce_client_port,
+            tls_port: config.cluster_announce_client_tls_port,
+            zone: text(&config.availability_zone).unwrap_or_default(),
+            sentinel: [
+                or(config.sentinel_announce_port, ports.sentinel[0]),
+                or(config.sentinel_announce_tls_port, ports.sentinel[1]),
+            ],
+        },
+        port: or(config.cluster_announce_port, ports.client),
+        tls_port: or(config.cluster_announce_tls_port, ports.tls),
+        tls_replication: config.tls_replication,
+        bus_port: or(config.cluster_announce_bus_port, ports.bus),
+    }
+}
+
+fn seeds(config: &Config, own: Ports) -> Vec<Seed> {
+    let seeds = config.cluster_seeds.iter().map(|seed| {
+        let other_port = seed.port.filter(|port| ![own.client, own.tls].contains(port));
+        let usual = other_port.map_or(own.bus, |port| port.saturating_add(BUS_PORT_OFFSET));
+        Seed { host: seed.host.as_str().into(), bus_port: seed.bus_port.unwrap_or(usual) }
+    });
+    seeds.collect()
+}
+
+pub fn autopilot_settings(config: &Config) -> autopilot::Settings {
+    autopilot::Settings {
+        bootstrap_nodes: config.cluster_bootstrap_nodes as usize,
+        replicas_per_shard: config.cluster_replicas_per_shard as usize,
+        auto_balance: config.cluster_auto_balance,
+        replaces_lost_shards: config.cluster_replace_lost_shards,
+    }
+}
+
+/// Returns how old the data of a replica may be when the replica replaces its primary, in
+/// milliseconds (Redis: clusterHandleSlaveFailover). `None` means no limit. One node timeout is
+/// added, because the primary is marked as failed only after this time.
+fn replica_age_ms_max(config: &Config) -> Option<u64> {
+    let factor = u64::from(config.cluster_replica_validity_factor);
+    let ping_ms = u64::from(config.repl_ping_replica_period) * 1000;
+    let timeouts = factor.saturating_add(1);
+    let limit = config.cluster_node_timeout.saturating_mul(timeouts).saturating_add(ping_ms);
+    (factor > 0).then_some(limit)
+}
+
+/// Returns the port of the cluster bus: cluster-port, or by default the client port plus 10000.
+/// Returns `None` if the sum is not a valid port.
+pub fn bus_port(config: &Config, client_port: u16) -> Option<u16> {
+    match config.cluster_port {
+        0 => client_port.checked_add(BUS_PORT_OFFSET),
+        port => Some(port),
+    }
+}
+
+impl Core {
+    /// Applies the configuration to the cluster if it has changed. Call this after each CONFIG SET.
+    pub fn configure_cluster(&mut self) {
+        let settings = cluster_settings(&self.config, self.ports);
+        if let Some(cluster) = &mut self.cluster
+            && cluster.settings != settings
+        {
+            cluster.settings = settings;
+            cluster.apply_settings();
+        }
+        if let Some(autopilot) = &mut self.autopilot {
+            autopilot.configure(autopilot_settings(&self.config));
+        }
+        self.configure_signing();
+    }
+
+    /// Call this after an operator has set these directives, before their reactions.
+    pub fn directives_set<'a>(&mut self, names: impl IntoIterator<Item = &'a [u8]>) {
+        // New thresholds of the command logs apply to the running command, too.
+        self.stats.renew_triggers();
+        self.configure_keyspace();
+        self.configure_cluster();
+        // An unchanged value counts, too, because the shard may have kept a greater one.
+        if names.into_iter().any(|name| name.eq_ignore_ascii_case(b"min-replicas-to-ack"))
+            && let Some(cluster) = &mut self.cluster
+        {
+            cluster.with_role(|role, cx| role.allow_fewer_acks(cx));
+        }
+    }
+
+    /// Returns the state of this node's copy of the data, for the cluster.
+    pub fn copied(&self) -> Copied {
+        self.replication.copy_state(&self.log, self.is_loading(), self.now.ms())
+    }
+
+    /// The cluster, and the data that its event functions need.
+    pub fn cluster_and_env(&mut self) -> Option<(&mut Cluster, Env<'_>)> {
+        let (now_ms, copied) = (clock::now_ms(), self.copied());
+        let cluster = self.cluster.as_deref_mut()?;
+        Some((cluster, Env { now_ms, keys: &self.keyspace, copied }))
+    }
+
+    /// Adds the new entries of the cluster to the running unit. Returns whether there were any.
+    pub fn propagate_shard_entries(&mut self) -> bool {
+        let cluster = self.cluster.as_deref_mut().filter(|cluster| cluster.has_entries());
+        let entries = cluster.map(Cluster::take_entries).unwrap_or_default();
+        if entries.is_empty() || !self.log.is_wanted() || self.log.is_copy() {
+            return false;
+        }
+        for entry in &entries {
+            self.log.push(0, [&b"PING"[..], entry].into_iter());
+        }
+        // With members, a client must not read a slot before its take is committed.
+        if self.is_governed() {
+            self.durability.note_own_change();
+        } else {
+            self.durability.note_unread_change();
+        }
+        self.replication.request_acks();
+        true
+    }
+
+    /// Logs the new entries of the cluster as a unit of their own.
+    #[inline]
+    pub fn log_shard_entries(&mut self) {
+        let has_entries = self.cluster.as_ref().is_some_and(|cluster| cluster.has_entries());
+        if has_entries && self.has_whole_data() && self.propagate_shard_entries() {
+            self.commit_effects(true);
+        }
+    }
+
+    /// Deletes the copies of keys that a failed MIGRATE has left on this node.
+    pub fn drop_keys(&mut self, KeyNames { db, names }: KeyNames) {
+        if db >= self.keyspace.databases() {
+            // The source has more databases, so it could not send these keys.
+            return;
+        }
+        let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
+        self.run_own_unit("slot-del", None, |core| {
+            for name in names {
+                let key = core.keyspace.key(&name);
+                if core.keyspace.remove(db, &key, free) && core.log.is_wanted() {
+                    core.log.push(db, [&b"DEL"[..], &name].into_iter());
+                }
+            }
+            core.durability.note_own_change();
+        });
+    }
+
+    /// Deletes the keys of a slot at once, because this replica has left its shard.
+    pub fn drop_slot_keys(&mut self, slot: Slot) {
+        if self.log.is_copy() {
+            // CLUSTER RESET deletes the keys of a replica, but the log does not contain these
+            // deletions. So no node may continue with this log.
+            self.replication.restart_history();
+        }
+        let free = Free::lazily_if(self.config.lazyfree_lazy_server_del);
+        self.run_own_unit("slot-del", None, |core| core.keyspace.flush_slot_everywhere(slot, free));
+    }
+
+    /// Deletes what the files still have of a cluster that this node has left. A node with data
+    /// could not join again.
+    pub fn drop_data(&mut self) {
+        self.run_own_unit("slot-del", None, |core| {
+            core.with_snapshots(|_, data| data.clear(Free::Lazily));
+            if core.log.is_wanted() {
+                core.log.push(0, [&b"FLUSHALL"[..]].into_iter());
+                core.log.push(0, [&b"FUNCTION"[..], b"FLUSH"].into_iter());
+            }
+        });
+        self.tasks.push(Task::AllFlushed);
+    }
+
+    /// Makes the node a cluster node that listens on these ports.
+    pub fn join_cluster(&mut self, cluster: Cluster, autopilot: Autopilot, ports: Ports) {
+        self.ports = ports;
+        self.cluster = Some(Box::new(cluster));
+        self.autopilot = Some(Box::new(autopilot));
+        self.configure_cluster();
+    }
+
+    /// Returns how many file descriptors are reserved for links of the cluster bus. Clients can use
+    /// the rest (Redis: getClusterConnectionsCount).
+    pub fn cluster_connections(&self) -> usize {
+        self.cluster.as_ref().map_or(0, |cluster| (cluster.nodes().len() - 1) * 2)
+    }
+
+    /// Returns the memory of the links of the cluster bus, in bytes.
+    pub fn cluster_links_bytes(&self) -> usize {
+        let sending = self.cluster.as_ref().map_or(0, |cluster| cluster.peers.send_bytes());
+        sending + self.memory.bus_input_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn announced_ports_have_priority_over_own_ports() {
+        let ports = Ports { client: 7000, tls: 0, bus: 17_000, ..Ports::default() };
+        let settings = cluster_settings(&Config::default(), ports);
+        assert_eq!((settings.port, settings.bus_port, settings.tls_port), (7000, 17_000, 0));
+        let mut config = Config::default();
+        for (name, value) in [
+            ("cluster-announce-port", "1"),
+            ("cluster-announce-bus-port", "2"),
+            ("cluster-announce-tls-port", "3"),
+            ("cluster-announce-ip", "10.0.0.1"),
+            ("cluster-announce-hostname", "host"),
+            ("cluster-announce-human-nodename", "name"),
+            ("cluster-preferred-endpoint-type", "unknown-endpoint"),
+            ("cluster-node-timeout", "77"),
+        ] {
+            config = config.set(name, value).unwrap();
+        }
+        let settings = cluster_settings(&config, ports);
+        assert_eq!((settings.port, settings.bus_port, settings.tls_port), (1, 2, 3));
+        assert_eq!(settings.announce_ip.as_deref(), Some("10.0.0.1"));
+        assert_eq!((&*settings.hostname, &*settings.human_name), ("host", "name"));
+        assert_eq!(settings.preferred_endpoint, EndpointType::Unknown);
+        assert_eq!(settings.node_timeout_ms, 77);
+    }
+
+    #[test]
+    fn the_bus_is_ten_thousand_ports_higher() {
+        let config = Config::default();
+        assert_eq!(bus_port(&config, 55_535), Some(65_535));
+        assert_eq!(bus_port(&config, 55_536), None);
+        let config = config.set("cluster-port", "5").unwrap();
+        assert_eq!(bus_port(&config, 60_000), Some(5));
+    }
+}

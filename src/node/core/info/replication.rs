@@ -1,0 +1,72 @@
+//! The section of INFO about replication.
+
+use base::io::clock;
+use cluster::{Cluster, Gap, NodeId};
+
+use super::Totals;
+use crate::core::Core;
+use crate::observe::fields::Fields;
+use crate::observe::fields::Value::Status;
+
+pub(super) fn replication(core: &Core, totals: &Totals, fields: &mut Fields) {
+    let (replication, config, now_ms) = (&core.replication, &core.config, core.now.ms());
+    match totals.standalone_port {
+        Some(_) => fields.add("role", "master"),
+        None => replication.describe_role(&core.log, config, now_ms, fields),
+    }
+    fields.add("connected_slaves", replication.sessions().len());
+    if config.min_replicas_to_write > 0 && config.min_replicas_max_lag > 0 {
+        fields.add("min_slaves_good_slaves", core.quorum().good_replicas());
+    }
+    if core.quorum().is_required() && !core.is_replica() {
+        fields.add("min_replicas_to_ack_good", core.quorum().acking_replicas());
+    }
+    if let Some(cluster) = &core.cluster
+        && (config.min_replicas_to_ack.is_on() || cluster.members().is_governed())
+    {
+        shard(cluster, fields);
+    }
+    if let Some(cluster) = core.group() {
+        group(core, cluster, fields);
+    }
+    replication.describe_log(&core.log, config, now_ms, fields);
+}
+
+/// The fields about the failover group, whose nodes refuse CLUSTER INFO.
+fn group(core: &Core, cluster: &Cluster, fields: &mut Fields) {
+    let view = core.group_view();
+    let state = view.map_or("forming", |view| view.standing.word());
+    fields.add("failover_group", cluster.settings.group.as_deref().unwrap_or_default());
+    fields.add("failover_group_state", Status(state == "ok", state));
+    fields.add(
+        "failover_group_nodes",
+        cluster.nodes().iter().filter(|it| !it.1.in_handshake()).count(),
+    );
+    fields.add("failover_group_nodes_heard", view.map_or(1, |view| view.usable_sentinels()));
+}
+
+/// The fields about the shard protocol.
+fn shard(cluster: &Cluster, fields: &mut Fields) {
+    let (shard, gap) = (cluster.role.shard(), cluster.members().gap());
+    let promise = match gap {
+        None => "holds",
+        Some(Gap::NoMembers) => "no-members",
+        Some(Gap::RestartWins) => "restart-wins",
+        Some(Gap::ForeignMember(_)) => "foreign-member",
+        Some(Gap::ForeignVoter(_)) => "foreign-voter",
+    };
+    let members = shard.members();
+    let ids: Vec<&str> = members.current.members.iter().map(NodeId::as_str).collect();
+    fields.add("shard_promise", Status(gap.is_none(), promise));
+    fields.add("shard_term", shard.term().map_or(0, |term| term.epoch));
+    fields
+        .add("shard_term_primary", shard.term().map_or(String::new(), |it| it.primary.to_string()));
+    fields.add("shard_commit_offset", shard.commit_offset().map_or(-1, |offset| offset as i64));
+    fields.add("shard_members", ids.len());
+    fields.add("shard_member_ids", ids.join(" "));
+    fields.add("shard_members_changing", !members.former.is_empty());
+    fields.add("shard_replicas_to_ack", members.current.wanted_acks());
+    fields.add("shard_data_complete", shard.is_complete());
+    fields
+        .add("shard_lease", cluster.role.has_members() && cluster.role.has_lease(clock::now_ms()));
+}

@@ -1,0 +1,149 @@
+//! The parameters of a handler: the node's state, the client, the unit and the arguments.
+
+use std::time::Duration;
+
+use base::resp::{Args, Cursor, Output};
+use base::slots::Slot;
+use storage::keyspace::Key;
+
+use super::command::Command;
+use super::registry::Table;
+use crate::clients::Client;
+use crate::core::{Actor, CommandId, Core, Unit};
+
+/// The parameters of a handler. The fields are public, so that a handler can borrow the keyspace
+/// and the reply separately.
+pub struct Context<'a> {
+    /// The node's state, without the running client.
+    pub core: &'a mut Core,
+    /// The client. Replies are written to `client.reply`.
+    pub client: &'a mut Client,
+    pub unit: &'a mut Unit,
+    /// The command's name and its arguments.
+    pub args: Args<'a>,
+    /// The command (or subcommand) that runs.
+    pub command: &'static Command,
+    pub(super) command_id: CommandId,
+    pub table: &'static Table,
+    /// Serves other clients while a script is busy. Only set for commands that may run a script.
+    pub(super) event_loop: Option<&'a mut (dyn EventLoop + 'a)>,
+    /// The first key with its argument index, if [`super::execute::Request`] has already hashed it.
+    pub(super) prepared_key: Option<&'a (usize, Key<'a>)>,
+}
+
+impl<'a> Context<'a> {
+    /// Returns the key at argument `index`, with its hash. The first key of a request is hashed
+    /// only once.
+    #[inline(always)] // `hash_key` is the rare case
+    pub fn key(&self, index: usize) -> Key<'a> {
+        match self.prepared_key {
+            Some((at, key)) if *at == index => *key,
+            _ => self.hash_key(index),
+        }
+    }
+
+    #[inline(never)]
+    fn hash_key(&self, index: usize) -> Key<'a> {
+        self.core.keyspace.key(self.args.at(index))
+    }
+
+    /// The slot of a key in the selected database.
+    pub fn slot_of(&self, key: &Key<'_>) -> Slot {
+        self.core.keyspace.slot_of(self.client.db, key)
+    }
+
+    /// The number of databases that the client can use. A client of the ordinary port would
+    /// compute wrong slots for unsharded databases.
+    pub fn databases(&self) -> usize {
+        match self.client.sees_one_server() || self.client.replays() {
+            true => self.core.keyspace.databases(),
+            false => self.core.keyspace.ordinary_databases(),
+        }
+    }
+
+    /// Whether the client sees a cluster without numbered databases, as in Redis.
+    pub fn is_in_plain_cluster(&self) -> bool {
+        self.core.keyspace.is_cluster() && self.databases() == 1
+    }
+
+    /// Whether the client knows that it talks to a cluster node.
+    pub fn shows_cluster(&self) -> bool {
+        self.core.config.cluster_enabled && !self.client.sees_one_server()
+    }
+
+    pub fn container(&self) -> Option<CommandId> {
+        self.table.by_id(self.command_id).container
+    }
+
+    /// Returns the state, the client and the rest of the context, for commands that this command
+    /// runs.
+    pub(super) fn split(&mut self) -> (&mut Core, &mut Client, CallEnv<'_>) {
+        let event_loop = self.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
+        (self.core, self.client, CallEnv { unit: self.unit, table: self.table, event_loop })
+    }
+
+    /// Returns a cursor that parses the arguments from `first` on.
+    pub fn cursor(&self, first: usize) -> Cursor<'a> {
+        Cursor::new(self.args, first)
+    }
+
+    /// Returns the unit's time of day, for expiry and for times that clients see.
+    #[inline]
+    pub fn unix_ms(&self) -> u64 {
+        self.unit.now.unix_ms()
+    }
+
+    /// Returns the unit's time on the clock for timers.
+    #[inline]
+    pub fn now_ms(&self) -> u64 {
+        self.unit.now.ms()
+    }
+
+    /// Whether the command is a whole request of a client, and not a part of EXEC or of a script.
+    /// Only such a command can wait.
+    pub fn is_alone(&self) -> bool {
+        self.unit.actor == Actor::Client
+    }
+
+    pub fn is_in_script(&self) -> bool {
+        matches!(self.unit.actor, Actor::Script(_))
+    }
+}
+
+/// The node's event loop, which a busy script calls to serve other clients.
+pub trait EventLoop {
+    /// Serves all other clients for a moment. While a script is busy, most of their commands are
+    /// refused. The turn may kill the script (`RunningScript::killed`).
+    fn turn_inside_script(&mut self, core: &mut Core);
+
+    /// Runs a complete turn beside a script that does not change the node's data. With `may_wait`,
+    /// the turn waits for events as usual.
+    fn turn_beside_script(&mut self, core: &mut Core, may_wait: bool);
+
+    /// Sends `output` to a connection. If there is no output, receives into `input` instead. Waits
+    /// for at most `wait` if nothing moves. Returns the number of bytes, or `None` if the
+    /// connection is closed.
+    fn exchange(
+        &mut self,
+        token: usize,
+        output: &mut Output,
+        input: &mut Vec<u8>,
+        wait: Duration,
+    ) -> Option<usize>;
+}
+
+/// The context of a running command, without the core and the client.
+pub struct CallEnv<'a> {
+    pub unit: &'a mut Unit,
+    pub table: &'static Table,
+    /// Serves other clients while a script is busy. Only set for requests that may run a script.
+    pub event_loop: Option<&'a mut (dyn EventLoop + 'a)>,
+}
+
+impl CallEnv<'_> {
+    /// Borrows the same context for a command that this command runs.
+    pub fn reborrow(&mut self) -> CallEnv<'_> {
+        let event_loop = self.event_loop.as_mut().map(|it| &mut **it as &mut dyn EventLoop);
+        CallEnv { unit: &mut *self.unit, table: self.table, event_loop }
+    }
+}

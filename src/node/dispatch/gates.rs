@@ -1,0 +1,637 @@
+//! The gates: checks before a command runs (Redis: `processCommand`, `scriptCall`). The order is
+//! roughly that of `processCommand`, also for scripts. [`admit`] checks requests of clients and
+//! commands of scripts. Commands from the append-only file skip the gates, and those from the
+//! primary pass only [`check_form`]. A gate may evict keys, but it changes no other data.
+
+use base::io::clock;
+use base::resp::{Args, Error, Protocol};
+use base::slots::{Slot, SlotFinder};
+use cluster::{Census, Cluster, Query};
+use scripting::RunningScript;
+use storage::keyspace::eviction::Evicted;
+use storage::keyspace::{ExpireMode, Key};
+
+use super::command::{Command, Flags};
+use super::context::CallEnv;
+use super::execute::Request;
+use super::one_server::{check_scope, is_forwarded};
+use super::registry::{Registered, Table};
+use super::{due_keys, group, keyspec, rights, saving, scripts, searching};
+use crate::clients::Client;
+use crate::clients::client::ClientFlags;
+use crate::clients::pause::PauseMode;
+use crate::core::group::viewer;
+use crate::core::unit::ScriptLimits;
+use crate::core::{Actor, Core, Unit};
+
+/// What happens to a request that no gate has refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    Run,
+    /// MULTI is open, so the request is queued.
+    Queue,
+    /// The request cannot run yet. The cause is CLIENT PAUSE, a snapshot or a slow disk. The
+    /// gates check the request again later.
+    Postpone,
+}
+
+/// Checks a request, or a command of a script. Commands of scripts skip the last gates, because the
+/// request that runs the script has already passed them.
+#[inline(always)] // every request runs this
+pub fn admit(
+    core: &mut Core,
+    client: &mut Client,
+    env: &mut CallEnv<'_>,
+    entry: &Registered,
+    request: &Request<'_>,
+) -> Result<Admission, Error> {
+    let (actor, args) = (env.unit.actor, request.args);
+    check_form(core, client, actor, entry, args)?;
+    let in_transaction = client.is(ClientFlags::MULTI);
+    let flags = entry.command.flags;
+    check_user(core, client, actor, entry, request)?;
+    if let Some(cluster) = core.cluster.as_deref()
+        && !is_served_here(core, cluster, client.db, entry, request)
+    {
+        if is_forwarded(core, client, entry.command)
+            && let Err(error) = check_scope(core, cluster, client, env, entry.command, args)
+        {
+            return redirect(core, client, actor, error);
+        }
+        let checked = match cluster.settings.is_group() {
+            false => ClusterGate { core, cluster, table: env.table }.check(client, entry, args),
+            // Clients must find the primary whatever the state of this node's data is.
+            true if client.is(ClientFlags::SENTINEL) => {
+                return check_subscriber(client, entry).map(|()| Admission::Run);
+            }
+            true if client.sees_one_server() => Ok(()),
+            true => group::check(core, cluster, client, actor, entry, args),
+        };
+        if let Err(error) = checked {
+            return redirect(core, client, actor, error);
+        }
+    }
+    // A script skips the next gates if it has already written. So does a script from the primary or
+    // from the append-only file (Redis: mustObeyClient).
+    if !(matches!(actor, Actor::Script(_)) && (scripts::has_written(core) || client.is_obeyed())) {
+        if core.memory.limits().evict_bytes > 0 {
+            check_memory(core, client, env.unit, entry, args)?;
+        }
+        if core.snapshots.refuses_writes(&core.config) || core.aof.error().is_some() {
+            check_disk(core, client, actor, entry, args)?;
+        }
+        if core.replication.restricts() && !check_replication(core, client, env, entry, args)? {
+            return Ok(Admission::Postpone);
+        }
+    }
+    if matches!(actor, Actor::Script(_)) {
+        return check_script(core, client, env.unit, entry, args);
+    }
+    check_subscriber(client, entry)?;
+    if core.is_loading() {
+        check_loading(entry)?;
+    }
+    if let Some(running) = core.scripts.busy() {
+        check_busy(running, entry)?;
+    }
+    let only_listens = client.is(ClientFlags::MONITOR | ClientFlags::REPLICA);
+    if only_listens {
+        check_monitor(core, client, entry, args)?;
+    }
+    if let Some(mode) = core.clients.pause().mode()
+        && !only_listens
+        && (mode == PauseMode::All || may_replicate(core, client, entry, args))
+        && (!client.is(ClientFlags::IMPORTER) || core.clients.pause().freezes_log())
+    {
+        return Ok(Admission::Postpone);
+    }
+    if core.aof.is_behind() && may_replicate(core, client, entry, args)
+        || core.indexes.is_behind() && searching::must_wait(core, client, request)
+    {
+        return Ok(Admission::Postpone);
+    }
+    if in_transaction && !flags.contains(Flags::RUNS_IN_MULTI) {
+        return Ok(Admission::Queue);
+    }
+    if core.keyspace.is_snapshot_full() && saving::must_wait(core, client, env.table, entry, args) {
+        return Ok(Admission::Postpone);
+    }
+    Ok(Admission::Run)
+}
+
+/// The gates that hold against everybody, even against this node's primary.
+#[inline(always)] // every request runs this
+pub(super) fn check_form(
+    core: &Core,
+    client: &Client,
+    actor: Actor,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    check_arity(entry, args)?;
+    check_allowed(core, client, actor, entry)?;
+    if client.is(ClientFlags::MULTI) && entry.command.flags.contains(Flags::NO_MULTI) {
+        return Err(Error::err("Command not allowed inside a transaction"));
+    }
+    Ok(())
+}
+
+/// Whether a request has one key, and this node serves the slot of that key.
+#[inline(always)] // every request to a cluster node runs this
+fn is_served_here(
+    core: &Core,
+    cluster: &Cluster,
+    db: usize,
+    entry: &Registered,
+    request: &Request<'_>,
+) -> bool {
+    let serves = |(_, key): &(usize, Key<'_>)| {
+        entry.command.is_routed_by_one_key()
+            && cluster.routing.serves(core.keyspace.slot_of(db, key))
+    };
+    request.key.as_ref().is_some_and(serves)
+}
+
+/// Handles the refusal of the cluster gate.
+#[cold]
+fn redirect(
+    core: &mut Core,
+    client: &mut Client,
+    actor: Actor,
+    error: Error,
+) -> Result<Admission, Error> {
+    let is_moving =
+        core.cluster.as_ref().is_some_and(|cluster| cluster.leaving.has_running_batch());
+    let is_changing = |slot: Option<Slot>| {
+        core.cluster.as_deref().is_some_and(|it| it.is_changing_owner(slot, clock::now_ms()))
+    };
+    let waits = match &error {
+        Error::TryAgain => is_moving,
+        Error::Moved(redirect) => is_changing(Some(Slot(redirect.slot))),
+        // A primary takes its slots only after it has loaded its data.
+        Error::SlotNotServed if core.is_loading() => return Err(Error::Loading),
+        Error::SlotNotServed => is_changing(None),
+        _ => false,
+    };
+    if waits && actor == Actor::Client {
+        core.with_quorum(|it, quorum, _| it.postpone(quorum));
+        return Ok(Admission::Postpone);
+    }
+    if matches!(error, Error::Ask(_) | Error::TryAgain) {
+        // These errors tell the client that a key has left this node. A crash must not bring the
+        // key back afterwards. So the reply waits until the removal can no longer be lost.
+        core.durability.note_any_access(client);
+    }
+    Err(error)
+}
+
+/// Checks whether the state of the node lets a client read keys with this command now. For readers
+/// that have no connection to the client port and run no command.
+pub fn check_readable(core: &Core, entry: &Registered) -> Result<(), Error> {
+    if refuses_stale_data(core) && !entry.command.flags.contains(Flags::STALE) {
+        return Err(Error::Custom(PRIMARY_DOWN.into()));
+    }
+    if core.is_loading() {
+        check_loading(entry)?;
+    }
+    core.scripts.busy().map_or(Ok(()), |running| check_busy(running, entry))
+}
+
+fn check_arity(entry: &Registered, args: Args<'_>) -> Result<(), Error> {
+    let fits = entry.command.arity_fits(args.len());
+    if fits { Ok(()) } else { Err(Error::WrongArity(entry.full_name.into())) }
+}
+
+/// Checks whether the configuration allows DEBUG for this client, and whether a script may run the
+/// command.
+fn check_allowed(
+    core: &Core,
+    client: &Client,
+    actor: Actor,
+    entry: &Registered,
+) -> Result<(), Error> {
+    let flags = entry.command.flags;
+    if flags.contains(Flags::PROTECTED)
+        && !core.config.enable_debug_command.allows(client.is_local())
+    {
+        return Err(Error::NotAllowed(entry.full_name.to_uppercase().into()));
+    }
+    if matches!(actor, Actor::Script(_))
+        && flags.contains(Flags::NOSCRIPT)
+        && !core.debug.scripts_may_all
+    {
+        return Err(Error::err("This Redis command is not allowed from script"));
+    }
+    Ok(())
+}
+
+/// Checks the rights of the client's user. EXEC checks them again for each queued command, because
+/// they may have changed since the command was queued.
+#[inline]
+pub(super) fn check_user(
+    core: &mut Core,
+    client: &Client,
+    actor: Actor,
+    entry: &Registered,
+    request: &Request<'_>,
+) -> Result<(), Error> {
+    if client.is(ClientFlags::ALL_RIGHTS) {
+        return Ok(());
+    }
+    rights::check(core, client, actor, entry, request)
+}
+
+/// Evicts keys if maxmemory is exceeded. If this does not free enough memory, refuses commands that
+/// may need more. If memory is still short inside MULTI, refuses to queue any command, even a read.
+/// During a script, no keys are evicted. The gate instead checks whether memory was short when the
+/// script started.
+fn check_memory(
+    core: &mut Core,
+    client: &mut Client,
+    unit: &mut Unit,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    // A client that has not logged in adds no data, and must not cause an eviction.
+    if core.scripts.running.is_none() && client.is(ClientFlags::AUTHENTICATED) {
+        unit.memory_is_short = core.evict(Some(client)) == Evicted::Failed;
+        core.laps.pause();
+    }
+    if !unit.memory_is_short {
+        return Ok(());
+    }
+    let queued =
+        client.is(ClientFlags::MULTI) && !entry.command.flags.contains(Flags::RUNS_IN_MULTI);
+    let may_grow = matches!(unit.actor, Actor::Script(ScriptLimits { allow_oom: true, .. }));
+    let grows = flags_of(core, client, entry, args).contains(Flags::DENYOOM) && !may_grow;
+    if queued || grows { Err(Error::OutOfMemory) } else { Ok(()) }
+}
+
+/// Refuses writes while snapshots fail or the append-only file cannot be written.
+fn check_disk(
+    core: &Core,
+    client: &Client,
+    actor: Actor,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let refused = match actor {
+        Actor::Script(_) => Flags::WRITE,
+        _ => Flags::WRITE | Flags::SHOWS_DISK_ERRORS,
+    };
+    let flags = flags_of(core, client, entry, args);
+    if !flags.intersects(refused) {
+        return Ok(());
+    }
+    Err(core.aof.error().map_or(Error::CannotSave, |error| {
+        Error::Custom(format!("MISCONF Errors writing to the AOF file: {error}").into())
+    }))
+}
+
+pub(super) const READ_ONLY_REPLICA: &str = "READONLY You can't write against a read only replica.";
+pub(super) const PRIMARY_DOWN: &str =
+    "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
+
+/// Checks the rules of replication. A replica may refuse writes. While it has no link to its
+/// primary, it may refuse most commands. A primary may refuse writes while it has too few replicas.
+/// Returns false if the request must wait for the shard, a due key, or the end of FAILOVER.
+#[cold]
+fn check_replication(
+    core: &mut Core,
+    client: &Client,
+    env: &CallEnv<'_>,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<bool, Error> {
+    let (table, flags) = (env.table, flags_of(core, client, entry, args));
+    let writes = flags.contains(Flags::WRITE);
+    // A script has asked at its start. Later gates refuse other requests while a script is busy,
+    // and during a load.
+    let asks_shard = core.cluster.is_some() && core.has_whole_data() && !core.is_loading();
+    let uses_keys = Flags::WRITE | Flags::READONLY | Flags::RUNS_SCRIPT | Flags::READS_OTHER_KEYS;
+    // In a group, PUBLISH adds to the log, which needs a term.
+    let publishes =
+        flags.contains(Flags::MAY_REPLICATE) && core.group().is_some_and(Cluster::has_slots);
+    // The gate for pauses delays the writes of a primary that hands its slots over.
+    let is_paused =
+        writes && core.cluster.as_ref().is_some_and(|it| it.role.paused_for().is_some());
+    if asks_shard
+        && !is_paused
+        && (flags.intersects(uses_keys) || publishes)
+        && !core.with_quorum(|it, quorum, _| it.admit(quorum, writes))?
+    {
+        return Ok(false);
+    }
+    if core.keyspace.expire_mode() == ExpireMode::Await
+        && !writes
+        && env.unit.actor == Actor::Client
+        && due_keys::must_wait(core, client, table, entry, args)
+    {
+        return Ok(false);
+    }
+    if !core.is_replica() {
+        if !writes || is_paused {
+            return Ok(true);
+        }
+        let quorum = core.quorum();
+        let ack_error = || if asks_shard { None } else { quorum.ack_error() };
+        return quorum.write_error().or_else(ack_error).map_or(Ok(true), Err);
+    }
+    let reads = flags.contains(Flags::READONLY) && !client.is(ClientFlags::READONLY);
+    if (writes || reads)
+        && env.unit.actor == Actor::Client
+        && let Some(error) = core.redirect_to_primary(client)
+    {
+        // Until FAILOVER ends, the target is a replica, too, and would send the client back.
+        return if core.replication.is_failing_over() { Ok(false) } else { Err(error) };
+    }
+    if writes && core.is_read_only_replica() {
+        return Err(Error::Custom(READ_ONLY_REPLICA.into()));
+    }
+    let is_emptied = asks_shard && core.replication.lacks_data() && flags.intersects(uses_keys);
+    if is_emptied
+        || core.snapshots.is_loading_async()
+            && entry.command.flags.contains(Flags::NO_ASYNC_LOADING)
+    {
+        return Err(Error::Loading);
+    }
+    if refuses_stale_data(core) && !may_be_stale(core, client, table, entry, args) {
+        return Err(Error::Custom(PRIMARY_DOWN.into()));
+    }
+    if writes {
+        core.replication.note_own_change();
+    }
+    Ok(true)
+}
+
+/// Whether this replica has no link to its primary, and must not serve its old data.
+pub(super) fn refuses_stale_data(core: &Core) -> bool {
+    core.replication.lacks_primary() && !core.config.replica_serve_stale_data
+}
+
+/// Whether a request may run on stale data. For EXEC, all queued commands must have the flag STALE.
+fn may_be_stale(
+    core: &Core,
+    client: &Client,
+    table: &Table,
+    entry: &Registered,
+    args: Args<'_>,
+) -> bool {
+    if let Some(open) = &client.transaction
+        && entry.command.flags.contains(Flags::RUNS_QUEUE)
+    {
+        let stale = |command| table.by_id(command).command.flags.contains(Flags::STALE);
+        return open.queue.iter().all(|(command, _)| stale(command));
+    }
+    flags_of(core, client, entry, args).contains(Flags::STALE)
+}
+
+/// Checks the limits of the running script.
+fn check_script(
+    core: &mut Core,
+    client: &Client,
+    unit: &mut Unit,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<Admission, Error> {
+    let Actor::Script(limits) = &mut unit.actor else { return Ok(Admission::Run) };
+    let flags = entry.command.flags;
+    if limits.read_only && flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE) {
+        return Err(Error::err("Write commands are not allowed from read-only scripts."));
+    }
+    let keeps_slot = core.config.cluster_enabled && !limits.cross_slot && !client.is_obeyed();
+    if keeps_slot && entry.command.is_routed() {
+        let first = keyspec::routed(entry.command, args).next();
+        let sharding = core.keyspace.sharding();
+        if let Some(slot) = first.map(|index| sharding.slot_of(client.db, args.at(index)))
+            && *limits.slot.get_or_insert(slot) != slot
+        {
+            let message = "Script attempted to access keys that do not hash to the same slot";
+            return Err(Error::err(message));
+        }
+    }
+    if flags.contains(Flags::WRITE)
+        && let Some(running) = &mut core.scripts.running
+    {
+        running.wrote = true;
+    }
+    Ok(Admission::Run)
+}
+
+/// In subscribed mode under RESP2, only a few commands are allowed.
+#[inline]
+pub(super) fn check_subscriber(client: &Client, entry: &Registered) -> Result<(), Error> {
+    let listens = client.is(ClientFlags::PUBSUB) && client.reply.protocol == Protocol::Resp2;
+    if !listens || entry.command.flags.contains(Flags::SUBSCRIBER) {
+        return Ok(());
+    }
+    Err(Error::err(format_args!(
+        "Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are \
+         allowed in this context",
+        entry.full_name
+    )))
+}
+
+/// While the data set is loading, only commands with the flag LOADING are allowed.
+fn check_loading(entry: &Registered) -> Result<(), Error> {
+    if entry.command.flags.contains(Flags::LOADING) { Ok(()) } else { Err(Error::Loading) }
+}
+
+/// While a script is busy, only commands with the flag ALLOW_BUSY are allowed.
+#[cold]
+fn check_busy(running: &RunningScript, entry: &Registered) -> Result<(), Error> {
+    if entry.command.flags.contains(Flags::ALLOW_BUSY) { Ok(()) } else { Err(busy(running)) }
+}
+
+/// Returns the error that clients get while a script is busy.
+pub(super) fn busy(running: &RunningScript) -> Error {
+    if running.is_eval { Error::BusyScript } else { Error::BusyFunction }
+}
+
+/// Refuses commands that use keys if the client is a replica or runs MONITOR, as in Redis. CLIENT
+/// PAUSE does not delay such a client, so without this gate it could write during a pause.
+fn check_monitor(
+    core: &Core,
+    client: &Client,
+    entry: &Registered,
+    args: Args<'_>,
+) -> Result<(), Error> {
+    let keys = Flags::WRITE | Flags::READONLY | Flags::MAY_REPLICATE;
+    if flags_of(core, client, entry, args).intersects(keys) {
+        return Err(Error::err("Replica can't interact with the keyspace"));
+    }
+    Ok(())
+}
+
+fn may_replicate(core: &Core, client: &Client, entry: &Registered, args: Args<'_>) -> bool {
+    flags_of(core, client, entry, args).intersects(Flags::WRITE | Flags::MAY_REPLICATE)
+}
+
+/// Returns the flags of a command (Redis: getCommandFlags). EXEC also gets the flags of all queued
+/// commands. A command that runs a script gets the flags that the script declares.
+pub(super) fn flags_of(core: &Core, client: &Client, entry: &Registered, args: Args<'_>) -> Flags {
+    let flags = entry.command.flags;
+    match &client.transaction {
+        Some(open) if flags.contains(Flags::RUNS_QUEUE) => {
+            flags | Flags::from_bits_retain(open.flags)
+        }
+        _ if flags.intersects(Flags::RUNS_SCRIPT) => scripts::flags_of(core, flags, args),
+        _ => flags,
+    }
+}
+
+/// The gate for clusters. It finds the slots of a request with the key specs of the command. The
+/// cluster then decides which node serves these slots.
+#[derive(Clone, Copy)]
+struct ClusterGate<'a> {
+    core: &'a Core,
+    cluster: &'a Cluster,
+    table: &'a Table,
+}
+
+impl ClusterGate<'_> {
+    /// Refuses a request if this node does not serve its slots. If another node serves them, the
+    /// error redirects the client.
+    #[inline]
+    fn check(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Result<(), Error> {
+        let command = entry.command;
+        if command.is_routed() || command.flags.contains(Flags::RUNS_QUEUE) {
+            self.check_all(client, entry, args)
+        } else if command.flags.contains(Flags::READONLY) {
+            self.check_keyless_read()
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Examples are KEYS, SCAN and DBSIZE.
+    #[inline(never)]
+    fn check_keyless_read(&self) -> Result<(), Error> {
+        let words = "CLUSTERDOWN This node has no slots, and its keys may be out of date";
+        match !self.core.is_loading() && self.cluster.has_keys_of_unknown_age(&self.core.keyspace) {
+            true => Err(Error::Custom(words.into())),
+            false => Ok(()),
+        }
+    }
+
+    #[inline(never)]
+    fn check_all(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Result<(), Error> {
+        // Scripts from the primary or from the append-only file skip this gate. They must run even
+        // while the cluster is down.
+        if client.is_obeyed() {
+            return Ok(());
+        }
+        if client.is(ClientFlags::IMPORTER) {
+            return self.check_import(client, entry.command, args);
+        }
+        // `check_scope` has routed the request by the slot of its database.
+        if self.core.keyspace.sharding().is_unsharded(client.db) {
+            return Ok(());
+        }
+        let query = self.query(client, entry, args);
+        let route = if entry.command.flags.contains(Flags::RUNS_QUEUE) {
+            let slots = self.queue(client).flat_map(|(command, args)| routed_keys(command, args));
+            let census = || self.count(client.db, self.queue(client));
+            self.cluster.router().route(slots.map(Slot::of_key), query, census)
+        } else {
+            let mut finder = SlotFinder::default();
+            let slots = routed_keys(entry.command, args).map(|key| finder.slot_of(key));
+            self.cluster
+                .router()
+                .route(slots, query, || self.count_alone(client, entry.command, args))
+        };
+        self.cluster.router().refusal(route, viewer(client)).map_or(Ok(()), Err)
+    }
+
+    /// The source of a slot migration may use the keys of its slots, which no other client can.
+    fn check_import(
+        &self,
+        client: &Client,
+        command: &Command,
+        args: Args<'_>,
+    ) -> Result<(), Error> {
+        let slot = |key| self.core.keyspace.sharding().slot_of(client.db, key);
+        let receives = |key| self.core.migration.slots.receives(client.id, slot(key));
+        match routed_keys(command, args).all(receives) {
+            true => Ok(()),
+            false => Err(Error::err("The key does not belong to the slot migration")),
+        }
+    }
+
+    /// Returns the properties of a request that the cluster needs.
+    fn query(&self, client: &Client, entry: &Registered, args: Args<'_>) -> Query {
+        let flags = entry.command.flags;
+        Query {
+            write: flags_of(self.core, client, entry, args).contains(Flags::WRITE),
+            asking: client.is(ClientFlags::ASKING) || flags.contains(Flags::ASKING),
+            readonly: client.is(ClientFlags::READONLY),
+            shard_channels: match flags.contains(Flags::RUNS_QUEUE) {
+                true => {
+                    self.queue(client).all(|(it, _)| !it.is_routed() || it.is_routed_by_channels())
+                }
+                false => entry.command.is_routed_by_channels(),
+            },
+            moves_keys: flags.contains(Flags::MOVES_KEYS),
+        }
+    }
+
+    fn queue<'a>(&'a self, client: &'a Client) -> impl Iterator<Item = (&'a Command, Args<'a>)> {
+        let queue = client.transaction.iter().flat_map(|open| open.queue.iter());
+        queue.map(|(id, args)| (self.table.by_id(id).command, args))
+    }
+
+    /// Works like [`ClusterGate::count`] for one command.
+    fn count_alone(&self, client: &Client, command: &Command, args: Args<'_>) -> Census {
+        let queued = client.transaction.as_ref().map_or(0, |open| open.flags);
+        if Flags::from_bits_retain(queued).contains(Flags::SELECTS_DB)
+            && self.core.keyspace.ordinary_databases() > 1
+        {
+            // The command will run in another database. EXEC looks for the keys there.
+            return Census::default();
+        }
+        self.count(client.db, std::iter::once((command, args)))
+    }
+
+    /// Finds out whether some keys of the commands exist on this node, and whether some are
+    /// missing. The first command runs in database `db`. Does not delete expired keys.
+    fn count<'a>(
+        &self,
+        mut db: usize,
+        commands: impl Iterator<Item = (&'a Command, Args<'a>)>,
+    ) -> Census {
+        let keyspace = &self.core.keyspace;
+        let (mut census, mut first) = (Census::default(), None);
+        for (command, args) in commands {
+            db = saving::selected_db(self.core, command, args).unwrap_or(db);
+            if self.uses_unnamed_keys(db, command, args) {
+                return Census::SPLIT;
+            }
+            for key in routed_keys(command, args) {
+                // ASK would show an expiry that the log lacks. After a failover, the old key could
+                // return and cover the key that the client has written to the target.
+                let exists = match keyspace.logs_shown_expiry() {
+                    true => keyspace.peek_stored(db, &keyspace.key(key)).is_some(),
+                    false => keyspace.exists(db, &keyspace.key(key)),
+                };
+                census.leaving |= self.cluster.leaving.is_leaving(Slot::of_key(key), db, key);
+                census.existing |= exists;
+                census.missing |= !exists;
+                census.several |= *first.get_or_insert((db, key)) != (db, key);
+            }
+        }
+        census
+    }
+
+    /// Whether a command writes to another database than `db` (MOVE), or scans the slot by which it
+    /// is routed (CLUSTERSCAN).
+    fn uses_unnamed_keys(&self, db: usize, command: &Command, args: Args<'_>) -> bool {
+        let destination = command.destination_db.and_then(|find_db| args.get(find_db(args)?));
+        let destination = destination.and_then(|index| saving::existing_db(self.core, index));
+        destination.is_some_and(|destination| destination != db)
+            || command.is_routed() && command.flags.contains(Flags::TOUCHES_ARBITRARY_KEYS)
+    }
+}
+
+fn routed_keys<'a>(command: &Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+    keyspec::routed(command, args).map(move |index| args.at(index))
+}

@@ -1,0 +1,113 @@
+//! The records that only some commands need: the command logs, the statistics of slots, and hot
+//! keys. `execute` calls this module only for commands that reach the
+//! [`Triggers`](crate::observe::stats::Triggers).
+
+use base::resp::{Args, command_bytes};
+use base::slots::Slot;
+
+use super::command::Flags;
+use super::execute::RunStats;
+use super::keyspec::{self, Search, keys_of};
+use super::registry::Registered;
+use crate::clients::Client;
+use crate::core::{Actor, Core, Unit};
+use crate::observe::command_log::LogKind;
+use crate::observe::hot_keys::{Cost, HotKeys};
+use crate::observe::slot_stats::SlotCost;
+
+/// Records a finished command. Call this before the end of its unit.
+pub(super) fn record(
+    core: &mut Core,
+    client: &Client,
+    unit: &Unit,
+    entry: &Registered,
+    args: Args<'_>,
+    run_stats: RunStats,
+) {
+    let input_bytes = command_bytes(args.iter_from(0)) as u64;
+    let cost = SlotCost {
+        nanos: run_stats.nanos,
+        input_bytes,
+        output_bytes: run_stats.reply_bytes as u64,
+    };
+    if !entry.command.flags.contains(Flags::SKIP_SLOWLOG) {
+        for (kind, figure) in [
+            (LogKind::Slow, cost.nanos / 1000),
+            (LogKind::LargeRequest, cost.input_bytes),
+            (LogKind::LargeReply, cost.output_bytes),
+        ] {
+            core.log_command(kind, figure, unit, client, args);
+        }
+    }
+    let sharding = core.keyspace.sharding();
+    let first_key = || {
+        let key = args.at(keyspec::routed(entry.command, args).next()?);
+        Some((sharding.slot_of(client.db, key), key))
+    };
+    if core.counts_slots() {
+        let has_changed = core.keyspace.dirty != run_stats.dirty_before;
+        let output_bytes = cost.output_bytes + replicated_bytes(core, has_changed, input_bytes);
+        let slot = first_key().map(|(slot, _)| slot);
+        add_to_slot(core, unit.actor, entry, slot, SlotCost { output_bytes, ..cost });
+    }
+    if let Some(usage) = core.stats.slot_usage.as_mut().filter(|usage| usage.wants_samples()) {
+        let written = if entry.command.flags.contains(Flags::DENYOOM) { first_key() } else { None };
+        let indexes = written.iter().flat_map(|(_, key)| core.indexes.of_key(client.db, key));
+        usage.add_sample(first_key(), indexes.map(|index| index.commands_per_write()).sum());
+    }
+    // The declared keys of a script get the cost of the whole script.
+    if core.stats.hot_keys.as_deref().is_some_and(HotKeys::is_running)
+        && !matches!(unit.actor, Actor::Script(_))
+    {
+        let cost = Cost { nanos: cost.nanos, bytes: cost.input_bytes + cost.output_bytes };
+        add_to_keys(core, client.db, entry, args, cost);
+    }
+}
+
+/// Returns how many bytes all replicas together get because of the running unit.
+fn replicated_bytes(core: &Core, has_changed: bool, input_bytes: u64) -> u64 {
+    let logged = match core.log.effects_bytes() {
+        // The request has gone to the log directly (`propagate.rs`).
+        0 if has_changed => input_bytes,
+        bytes => bytes as u64,
+    };
+    logged * core.replication.sessions().len() as u64
+}
+
+/// The slot of a transaction or a script gets the whole cost, after the last nested command.
+fn add_to_slot(
+    core: &mut Core,
+    actor: Actor,
+    entry: &Registered,
+    mut slot: Option<Slot>,
+    mut cost: SlotCost,
+) {
+    let (command, slots) = (entry.command, &mut core.stats.slots);
+    match actor {
+        Actor::Exec => return slots.nested.add(slot, cost.input_bytes),
+        Actor::Script(_) => return slots.nested.add(slot, 0),
+        Actor::Client | Actor::Loader | Actor::Primary => {}
+    }
+    if command.flags.intersects(Flags::RUNS_QUEUE | Flags::RUNS_SCRIPT) {
+        let nested = std::mem::take(&mut slots.nested);
+        slot = slot.or(nested.slot());
+        cost.input_bytes += nested.input_bytes;
+    }
+    if command.flags.contains(Flags::RUNS_QUEUE) {
+        cost.input_bytes += command_bytes([&b"MULTI"[..]].into_iter()) as u64;
+    }
+    if let Some(slot) = slot {
+        slots.add(slot, cost);
+    }
+}
+
+fn add_to_keys(core: &mut Core, db: usize, entry: &Registered, args: Args<'_>, cost: Cost) {
+    let mut keys = Vec::new();
+    if let Some(hot_keys) = &mut core.stats.hot_keys
+        && keys_of(entry.command, args, Search::Keys, &mut keys).is_ok()
+        && !keys.is_empty()
+    {
+        let names: Vec<&[u8]> = keys.iter().map(|key| args.at(key.index)).collect();
+        hot_keys.add(core.keyspace.sharding().slot_of(db, names[0]), &names, cost, &mut core.rng);
+    }
+}

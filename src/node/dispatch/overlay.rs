@@ -1,0 +1,136 @@
+//! Private copies of keys, for a script whose changes must not stay (SCRIPT DEBUG YES). The copies
+//! are in a second [`Core`] that has no clients, no log and no files. So the events, messages and
+//! changes of the script reach nobody. A key is copied when the script first names it.
+
+use std::collections::BTreeSet;
+
+use base::limits::{OVERLAY_BYTES_MAX, OVERLAY_KEYS_MAX};
+use base::resp::Args;
+use storage::keyspace::Keyspace;
+use storage::value::Record;
+
+use super::command::Flags;
+use super::context::CallEnv;
+use super::execute::{self, Request};
+use super::keyspec::{Search, keys_of};
+use super::registry::Registered;
+use crate::clients::Client;
+use crate::core::{Core, Unit};
+
+const TOO_LARGE: &str = "The keys of this command are too many or too large for SCRIPT DEBUG YES, \
+                         which works on copies. Use SCRIPT DEBUG SYNC.";
+const NOT_UNDONE: &str = "SCRIPT DEBUG YES cannot undo this command. Use SCRIPT DEBUG SYNC.";
+
+pub(super) struct Overlay {
+    core: Box<Core>,
+    /// The keys that the script has named. Each was copied from all databases that had it.
+    named: BTreeSet<Vec<u8>>,
+    /// Whether all keys were copied.
+    is_complete: bool,
+    copied_bytes: usize,
+}
+
+impl Overlay {
+    pub fn new(node: &Core) -> Self {
+        let mut config = node.config.clone();
+        config.cluster_enabled = false;
+        config.databases = node.keyspace.ordinary_databases() as _;
+        let core = Box::new(Core::new(config, node.identity.command_names.clone(), node.now));
+        Overlay { core, named: BTreeSet::new(), is_complete: false, copied_bytes: 0 }
+    }
+
+    /// Copies the keys that a command may use. The error says why the command cannot run.
+    pub fn prepare(
+        &mut self,
+        node: &Keyspace,
+        entry: &Registered,
+        args: Args<'_>,
+    ) -> Result<(), &'static str> {
+        const ANY_KEY: Flags = Flags::READS_OTHER_KEYS
+            .union(Flags::CHANGES_OTHER_KEYS)
+            .union(Flags::TOUCHES_ARBITRARY_KEYS);
+        let flags = entry.command.flags;
+        if flags.intersects(Flags::MOVES_KEYS | Flags::ADMIN | Flags::NOSCRIPT) {
+            return Err(NOT_UNDONE);
+        }
+        if self.is_complete {
+            return Ok(());
+        }
+        let counts_keys = flags.contains(Flags::READONLY) && !entry.command.may_have_keys();
+        if flags.intersects(ANY_KEY) || counts_keys {
+            return self.copy_all(node);
+        }
+        let mut keys = Vec::new();
+        // A request with invalid arguments has no keys.
+        let _ = keys_of(entry.command, args, Search::Keys, &mut keys);
+        keys.iter().try_for_each(|key| self.copy_named(node, args.at(key.index)))
+    }
+
+    fn copy_named(&mut self, node: &Keyspace, name: &[u8]) -> Result<(), &'static str> {
+        if self.named.contains(name) {
+            return Ok(());
+        }
+        let key = node.key(name);
+        let found =
+            (0..node.ordinary_databases()).filter_map(|db| Some((db, node.peek(db, &key)?)));
+        self.copy(found.collect(), name.len())?;
+        self.named.insert(name.to_vec());
+        Ok(())
+    }
+
+    fn copy_all(&mut self, node: &Keyspace) -> Result<(), &'static str> {
+        if node.total_keys() > OVERLAY_KEYS_MAX {
+            return Err(TOO_LARGE);
+        }
+        let all =
+            (0..node.ordinary_databases()).flat_map(|db| node.iter(db).map(move |it| (db, it)));
+        let is_wanted = |it: &Record| !node.is_expired(it) && !self.named.contains(it.key());
+        let wanted = all.filter(|(_, record)| is_wanted(record)).collect();
+        self.copy(wanted, 0)?;
+        self.is_complete = true;
+        Ok(())
+    }
+
+    /// Copies all records or none. `name_bytes` is the memory that `named` needs for them.
+    fn copy(
+        &mut self,
+        records: Vec<(usize, &Record)>,
+        name_bytes: usize,
+    ) -> Result<(), &'static str> {
+        let bytes = name_bytes + records.iter().map(|(_, it)| it.heap_bytes()).sum::<usize>();
+        if self.copied_bytes + bytes > OVERLAY_BYTES_MAX {
+            return Err(TOO_LARGE);
+        }
+        self.copied_bytes += bytes;
+        let own = &mut self.core.keyspace;
+        for (db, record) in records {
+            own.insert_record(db, &own.key(record.key()), record.duplicate(record.key()));
+        }
+        Ok(())
+    }
+
+    /// Runs a command that has passed the gates of `node`, and `prepare`.
+    pub fn call(
+        &mut self,
+        node: &mut Core,
+        client: &mut Client,
+        env: &CallEnv<'_>,
+        entry: &'static Registered,
+        args: Args<'_>,
+    ) {
+        let core = &mut *self.core;
+        let unit = &mut Unit::new(core, env.unit.actor);
+        core.now = node.now;
+        let request = Request::of_command(core, entry, args);
+        let env = &mut CallEnv { unit, table: env.table, event_loop: None };
+        // Some handlers check rights themselves, such as SORT with BY.
+        std::mem::swap(&mut core.acl, &mut node.acl);
+        let tracking = client.tracking.take();
+        execute::call_nested(core, client, env, entry, &request);
+        client.tracking = tracking;
+        std::mem::swap(&mut core.acl, &mut node.acl);
+        core.now = unit.now;
+        core.tasks.clear();
+        drop(core.keyspace.take_garbage());
+    }
+}

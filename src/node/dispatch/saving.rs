@@ -1,0 +1,64 @@
+//! Decides which writes must wait for a snapshot. Small values are copied for the snapshot before
+//! they change. So a write to an uncopied small value waits while memory for copies is short.
+//! `gates` calls this module only then. A delayed command is checked again later.
+
+use base::resp::Args;
+
+use super::command::{Command, Flags};
+use super::gates::flags_of;
+use super::keyspec::{KeyFlags, Search, keys_of};
+use super::registry::{Registered, Table};
+use super::rights::parse_db;
+use crate::clients::Client;
+use crate::core::Core;
+
+/// Whether a request must wait. For EXEC, its queued commands are checked.
+#[cold]
+pub(super) fn must_wait(
+    core: &mut Core,
+    client: &Client,
+    table: &Table,
+    entry: &Registered,
+    args: Args<'_>,
+) -> bool {
+    if !flags_of(core, client, entry, args).contains(Flags::WRITE) {
+        return false;
+    }
+    let waits = match &client.transaction {
+        Some(open) if entry.command.flags.contains(Flags::RUNS_QUEUE) => {
+            let mut db = client.db;
+            open.queue.iter().any(|(id, args)| {
+                let command = table.by_id(id).command;
+                db = selected_db(core, command, args).unwrap_or(db);
+                waits_for_key(core, db, command, args)
+            })
+        }
+        _ => waits_for_key(core, client.db, entry.command, args),
+    };
+    if waits {
+        core.snapshots.on_delayed_client();
+    }
+    waits
+}
+
+/// The database that a queued command will select, if any.
+pub(super) fn selected_db(core: &Core, command: &Command, args: Args<'_>) -> Option<usize> {
+    if command.flags.contains(Flags::SELECTS_DB) { existing_db(core, args.get(1)?) } else { None }
+}
+
+pub(super) fn existing_db(core: &Core, index: &[u8]) -> Option<usize> {
+    parse_db(index, core.keyspace.databases())
+}
+
+fn waits_for_key(core: &mut Core, db: usize, command: &Command, args: Args<'_>) -> bool {
+    let mut keys = Vec::new();
+    if keys_of(command, args, Search::Keys, &mut keys).is_err() {
+        return false;
+    }
+    let edits_all = command.flags.contains(Flags::EDITS_READ_KEYS);
+    let mut written = keys.iter().filter(|key| edits_all || !key.flags.contains(KeyFlags::RO));
+    written.any(|key| {
+        let name = core.keyspace.key(args.at(key.index));
+        core.keyspace.write_needs_copy(db, &name)
+    })
+}

@@ -1,0 +1,506 @@
+//! Runs scripts and functions for EVAL and FCALL. The commands of a script run as commands of the
+//! client that has sent the script. Meanwhile, the client's own replies and database are stored
+//! separately. A script that runs for a long time is busy. A busy script pauses regularly so that
+//! the node can serve other clients.
+
+use std::sync::Arc;
+
+use base::alloc;
+use base::limits::SCRIPT_UNCHECKED_BYTES;
+use base::resp::{Args, Error, Output, Overflow, Protocol, Reply, ReplyLimits};
+use base::slots::Slot;
+use scripting::{
+    Busy, Failure, Finished, Host, Kill, NO_MEMORY, Refusal, RunningScript, ScriptFlags, Tick,
+    digest, header,
+};
+use storage::log::Targets;
+
+use super::command::Flags;
+use super::context::{CallEnv, Context, EventLoop};
+use super::execute::{self, Request};
+use super::gates::{PRIMARY_DOWN, admit, busy, refuses_stale_data};
+use super::overlay::Overlay;
+use super::registry::Registered;
+use super::rights;
+use crate::clients::client::{Blocked, ClientFlags};
+use crate::clients::{Client, ClientId};
+use crate::core::unit::ScriptLimits;
+use crate::core::{Actor, CommandId, Core};
+use crate::replication::FailedCommand;
+
+/// A script that is about to run.
+#[derive(Debug)]
+pub struct Job<'a> {
+    /// The SHA-1 of a script, or the name of a function.
+    pub name: &'a [u8],
+    pub flags: ScriptFlags,
+    /// Whether the command forbids writes (EVAL_RO, EVALSHA_RO, FCALL_RO).
+    pub read_only: bool,
+    /// Whether the script runs with EVAL, not with FCALL.
+    pub is_eval: bool,
+    /// The slot of the declared keys.
+    pub slot: Option<Slot>,
+}
+
+/// Returns the flags of a command that runs a script. If the script declares flags, they replace
+/// some flags of the command (Redis: scriptFlagsToCmdFlags).
+pub(super) fn flags_of(core: &Core, own: Flags, args: Args<'_>) -> Flags {
+    let Some(script) = args.get(1) else { return own };
+    let declared = if own.contains(Flags::RUNS_FUNCTION) {
+        core.scripts.function_flags(script)
+    } else if own.contains(Flags::RUNS_NAMED) {
+        let name = digest::parse(script);
+        name.and_then(|name| Some(core.scripts.script(&name)?.flags))
+    } else {
+        header::of_script(script).ok().map(|(flags, _)| flags)
+    };
+    let Some(declared) = declared.filter(|flags| !flags.contains(ScriptFlags::NO_HEADER)) else {
+        return own;
+    };
+    let replaced = Flags::STALE | Flags::DENYOOM | Flags::WRITE | Flags::MAY_REPLICATE;
+    let mut flags = own - replaced;
+    let writes = !declared.contains(ScriptFlags::NO_WRITES);
+    flags.set(Flags::WRITE, writes);
+    flags.set(Flags::DENYOOM, writes && !declared.contains(ScriptFlags::ALLOW_OOM));
+    flags.set(Flags::STALE, declared.contains(ScriptFlags::ALLOW_STALE));
+    flags
+}
+
+/// Runs a script and writes its reply. `start` is the function that runs the script. Its parameters
+/// are the host, which runs the commands of the script, and the buffer for the result.
+pub fn run(
+    ctx: &mut Context<'_>,
+    job: Job<'_>,
+    start: impl FnOnce(&mut dyn Host, &mut Reply) -> Finished,
+) -> Result<(), Error> {
+    run_with_host(ctx, job, |host, reply| start(host, reply))
+}
+
+/// Does the same as [`run`], for a caller that adds to the host.
+#[inline]
+pub(super) fn run_with_host(
+    ctx: &mut Context<'_>,
+    job: Job<'_>,
+    start: impl FnOnce(&mut ScriptHost<'_>, &mut Reply) -> Finished,
+) -> Result<(), Error> {
+    let limits = limits(&job, ctx.core.keyspace.slot_of_db(ctx.client.db).is_none())?;
+    // The gates have checked only scripts that declare flags.
+    let allows_stale = job.flags.contains(ScriptFlags::ALLOW_STALE) || ctx.client.is_obeyed();
+    if !allows_stale && refuses_stale_data(ctx.core) {
+        return Err(Error::Custom(PRIMARY_DOWN.into()));
+    }
+    let (command, args, is_alone) = (ctx.command_id, ctx.args, ctx.is_alone());
+    let (core, client, env) = ctx.split();
+    core.scripts.running = Some(RunningScript::begin(job.is_eval, is_alone));
+    let actor = std::mem::replace(&mut env.unit.actor, Actor::Script(limits));
+    let mut result = take_result_buffer(core, &client.reply);
+    let saved = CallerState::save(core, client);
+    let write_limit = WriteLimit::new();
+    let mut host = ScriptHost { core, client, env, saved, write_limit, name: job.name, args };
+    let finished = start(&mut host, &mut result);
+    let ScriptHost { core, client, env, saved, .. } = host;
+    saved.restore(core, client);
+    env.unit.actor = actor;
+    env.unit.targets = Targets::all();
+    if let Some(RunningScript { killed: Some(Kill::Replaced), wrote, .. }) = core.scripts.running {
+        core.abort_unit(wrote);
+        // The replies to the earlier commands of a transaction would show changes that are gone.
+        client.flags |= if is_alone { ClientFlags::empty() } else { ClientFlags::CLOSE_ASAP };
+    }
+    core.scripts.running = None;
+    match (finished, result.overflow.take()) {
+        // The client is closed, as after any other command with such a reply.
+        (_, Some(Overflow::OutputLimit)) => client.reply.cut_off(Overflow::OutputLimit),
+        (Ok(_), Some(Overflow::Memory)) => {
+            fail(core, client, command, job.name, &Failure::no_memory())
+        }
+        (Ok(errors), None) => {
+            client.reply.take_from(&mut result.output);
+            errors.iter().for_each(|error| note_error(core, command, &error.line, error.counted));
+        }
+        (Err(failure), _) => fail(core, client, command, job.name, &failure),
+    }
+    result.output.reset();
+    core.scripts.result = result;
+    Ok(())
+}
+
+/// Returns the buffer for the result of a script, with the settings of the client's reply.
+fn take_result_buffer(core: &mut Core, own: &Reply) -> Reply {
+    let mut result = std::mem::take(&mut core.scripts.result);
+    (result.protocol, result.muted) = (own.protocol, own.muted);
+    result.is_subscriber = own.is_subscriber;
+    if result.limits.as_ref().map(Arc::as_ptr) != own.limits.as_ref().map(Arc::as_ptr) {
+        result.limits.clone_from(&own.limits);
+    }
+    result
+}
+
+/// The memory limit for the scripts and libraries of a client. The primary and the append-only file
+/// have no limit, because their scripts and libraries were accepted before.
+pub fn memory_limits<'c>(ctx: &'c Context<'_>) -> Option<&'c Arc<ReplyLimits>> {
+    (!ctx.client.is_obeyed()).then_some(&ctx.core.scripts.limits)
+}
+
+/// Caches a script as EVAL does, without running it. An error is left to the node that runs it.
+pub(super) fn define(core: &mut Core, text: &[u8]) {
+    if core.scripts.running.is_none()
+        && let Ok(mut engine) = core.scripts.take_engine()
+    {
+        engine.limit_memory(Some(&core.scripts.limits));
+        let _ = engine.define(text);
+        core.scripts.put_engine(engine);
+    }
+}
+
+/// Writes the reply for a script that failed.
+fn fail(core: &mut Core, client: &mut Client, command: CommandId, name: &[u8], failure: &Failure) {
+    let line = failure.describe(name);
+    client.reply.error_line(&line);
+    note_error(core, command, &line, failure.counted);
+    if client.is_obeyed() {
+        // Old servers propagate whole scripts, even if a script has failed halfway.
+        let words = "A script fails".into();
+        core.replication.note_failed_command(FailedCommand { words, is_understood: true });
+    }
+}
+
+/// Counts an error of a script. If the error is already in the statistics (`counted`), counts only
+/// the failure of `command`.
+fn note_error(core: &mut Core, command: CommandId, line: &[u8], counted: bool) {
+    if counted {
+        core.stats.command(command).failed += 1;
+    } else {
+        core.stats.count_error_line(line);
+    }
+}
+
+/// Returns the limits of a script, or an error if the script must not start (Redis:
+/// scriptPrepareForRun). The gates have already checked the flags that the script declares.
+fn limits(job: &Job<'_>, is_sharded: bool) -> Result<ScriptLimits, Error> {
+    let flags = job.flags;
+    let has_header = !flags.contains(ScriptFlags::NO_HEADER);
+    if has_header && flags.contains(ScriptFlags::NO_CLUSTER) && is_sharded {
+        return Err(Error::err("Can not run script on cluster, 'no-cluster' flag is set."));
+    }
+    let writes = !flags.contains(ScriptFlags::NO_WRITES);
+    if has_header && writes && job.read_only {
+        return Err(Error::err("Can not execute a script with write flag using *_ro command."));
+    }
+    let cross_slot = ScriptFlags::NO_HEADER | ScriptFlags::ALLOW_CROSS_SLOT;
+    Ok(ScriptLimits {
+        read_only: job.read_only || has_header && !writes,
+        allow_oom: has_header && flags.contains(ScriptFlags::ALLOW_OOM),
+        cross_slot: flags.intersects(cross_slot),
+        slot: job.slot,
+    })
+}
+
+/// Stops the writes of a script before they exhaust the budget. `maxmemory` does not stop a
+/// script after its first write, because half a script is worse than some extra memory. For the
+/// same reason, a script may always add a little memory, and may free memory.
+struct WriteLimit {
+    /// `used_memory` is read when `alloc::thread_demand` passes this value.
+    check_at: i64,
+    /// `used_memory` at the first check.
+    first_used: Option<usize>,
+}
+
+impl WriteLimit {
+    fn new() -> Self {
+        let check_at = alloc::thread_demand() + SCRIPT_UNCHECKED_BYTES as i64;
+        WriteLimit { check_at, first_used: None }
+    }
+
+    #[inline]
+    fn is_reached(&mut self, limits: &ReplyLimits) -> bool {
+        if alloc::thread_demand() < self.check_at {
+            return false;
+        }
+        let used = alloc::used_memory();
+        let has_grown = used > *self.first_used.get_or_insert(used) + SCRIPT_UNCHECKED_BYTES;
+        let is_reached = has_grown && limits.spare_memory(0, 0).is_none();
+        if !is_reached {
+            self.check_at = WriteLimit::new().check_at;
+        }
+        is_reached
+    }
+}
+
+/// The time after which a script is busy. `None` means never.
+fn busy_threshold_ms(core: &Core) -> Option<u64> {
+    let own = Some(core.config.busy_reply_threshold).filter(|&ms| ms > 0);
+    let of_shard = core.cluster.as_ref().and_then(|it| it.role.busy_ms_max(&it.settings));
+    own.into_iter().chain(of_shard).min()
+}
+
+pub(super) fn has_written(core: &Core) -> bool {
+    core.scripts.running.as_ref().is_some_and(|running| running.wrote)
+}
+
+/// Stops the running script. Returns an error if the script has run a write command (Redis:
+/// scriptKill).
+pub fn kill(core: &mut Core, is_eval: bool) -> Result<(), Error> {
+    let Some(running) = &mut core.scripts.running else {
+        return Err(Error::Custom("NOTBUSY No scripts in execution right now.".into()));
+    };
+    if running.wrote {
+        return Err(Error::Custom(
+            "UNKILLABLE Sorry the script already executed write commands against the dataset. You \
+             can either wait the script termination or kill the server in a hard way using the \
+             SHUTDOWN NOSAVE command."
+                .into(),
+        ));
+    }
+    if running.is_eval != is_eval {
+        return Err(busy(running));
+    }
+    running.killed = Some(Kill::Command);
+    Ok(())
+}
+
+/// Returns the error for SHUTDOWN and FUNCTION STATS while a script is busy.
+pub fn busy_error(core: &Core) -> Option<Error> {
+    core.scripts.busy().map(busy)
+}
+
+/// The client's own replies and database. They are stored here while the client runs the commands
+/// of its script.
+struct CallerState {
+    reply: Reply,
+    db: usize,
+}
+
+impl CallerState {
+    fn save(core: &mut Core, client: &mut Client) -> Self {
+        let mut saved =
+            CallerState { reply: std::mem::take(&mut core.scripts.scratch), db: client.db };
+        saved.reply.protocol = Protocol::Resp2;
+        saved.swap(client);
+        client.caller_protocol = Some(saved.reply.protocol);
+        saved
+    }
+
+    /// Swaps the client's own state with the state of the script.
+    fn swap(&mut self, client: &mut Client) {
+        std::mem::swap(&mut self.reply, &mut client.reply);
+        std::mem::swap(&mut self.db, &mut client.db);
+    }
+
+    fn restore(mut self, core: &mut Core, client: &mut Client) {
+        self.swap(client);
+        client.caller_protocol = None;
+        core.scripts.scratch = self.reply;
+        core.scripts.scratch.output.reset();
+    }
+}
+
+/// Runs the commands of a script.
+pub(super) struct ScriptHost<'a> {
+    pub core: &'a mut Core,
+    pub client: &'a mut Client,
+    pub env: CallEnv<'a>,
+    saved: CallerState,
+    write_limit: WriteLimit,
+    /// The SHA-1 of the script, or the name of the function.
+    name: &'a [u8],
+    /// The request that runs the script.
+    args: Args<'a>,
+}
+
+impl Host for ScriptHost<'_> {
+    fn call(&mut self, args: Args<'_>, reply: &mut Output) -> Result<(), Refusal> {
+        self.call_on(None, args, reply)
+    }
+
+    fn may_run(&self, args: Args<'_>) -> Option<bool> {
+        let entry = self.env.table.lookup(args)?;
+        Some(rights::may_run(self.core, self.client, entry, args))
+    }
+
+    fn set_resp3(&mut self, resp3: bool) {
+        self.client.reply.protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+    }
+
+    fn protocol(&self) -> Protocol {
+        self.client.reply.protocol
+    }
+
+    fn set_targets(&mut self, targets: Targets) {
+        // Under the promise of `min-replicas-to-ack`, no change may avoid the log.
+        if !self.core.quorum().is_required() {
+            self.env.unit.targets = targets;
+        }
+    }
+
+    fn tick(&mut self) -> Tick {
+        self.core.memory.poll_in_script(&self.core.config, &mut self.core.stats.system.allocator);
+        let threshold_ms = busy_threshold_ms(self.core);
+        let (Some(running), Some(_)) = (&mut self.core.scripts.running, &self.env.event_loop)
+        else {
+            return Tick::Continue;
+        };
+        if running.busy.is_none() {
+            let elapsed_ms = running.elapsed_ms();
+            if threshold_ms.is_none_or(|threshold_ms| elapsed_ms < threshold_ms) {
+                return Tick::Continue;
+            }
+            let command = if running.is_eval { "SCRIPT KILL" } else { "FUNCTION KILL" };
+            log::warn!(
+                "Slow script detected: still in execution after {elapsed_ms} milliseconds. You \
+                 can try killing the script using the {command} command. Script name is: {}.",
+                String::from_utf8_lossy(self.name)
+            );
+            let (name, args) = (self.name.to_vec(), self.args.to_owned());
+            running.busy = Some(Busy { name, args });
+        }
+        self.tick_busy()
+    }
+}
+
+impl ScriptHost<'_> {
+    /// Runs a command of the script, on the node's keys or on an overlay. The gates are always
+    /// those of the node.
+    #[inline(always)] // most scripts have no overlay
+    pub fn call_on(
+        &mut self,
+        overlay: Option<&mut Overlay>,
+        args: Args<'_>,
+        reply: &mut Output,
+    ) -> Result<(), Refusal> {
+        let ScriptHost { core, client, env, .. } = self;
+        let mut request = Request::unresolved(args);
+        request.resolve(None, core, env.table);
+        let Some(entry) = request.entry else {
+            return Err(self.refuse(None, "Unknown Redis command called from script".into()));
+        };
+        let env = &mut CallEnv { event_loop: None, ..env.reborrow() };
+        if let Err(error) = admit(core, client, env, entry, &request) {
+            return Err(self.refuse(Some(entry), refusal_message(&error)));
+        }
+        // Even a command that adds no data needs memory in the log.
+        if entry.command.flags.intersects(Flags::WRITE | Flags::MAY_REPLICATE)
+            && self.write_limit.is_reached(&core.scripts.limits)
+            && !client.is_obeyed()
+        {
+            return Err(self.refuse(Some(entry), refusal_message(&Error::OutOfMemory)));
+        }
+        if let Some(overlay) = overlay {
+            if let Err(refusal) = overlay.prepare(&core.keyspace, entry, args) {
+                return Err(self.refuse(Some(entry), refusal.into()));
+            }
+            overlay.call(core, client, env, entry, args);
+        } else {
+            core.laps.pause();
+            execute::call_nested(core, client, env, entry, &request);
+        }
+        std::mem::swap(&mut client.reply.output, reply);
+        if client.reply.overflow.take().is_some() {
+            client.reply.muted = false;
+            return Err(self.refuse(None, NO_MEMORY.into()));
+        }
+        Ok(())
+    }
+
+    fn tick_busy(&mut self) -> Tick {
+        let killed = |core: &Core| core.scripts.running.as_ref().and_then(|script| script.killed);
+        // After a kill, the script gets an error at each instruction until it ends. Other clients
+        // need not be served at each instruction.
+        if killed(self.core).is_none() {
+            self.serve_others(|event_loop, core| event_loop.turn_inside_script(core));
+        }
+        let Some(kill) = killed(self.core) else { return Tick::Continue };
+        if kill == Kill::Exit {
+            // No further request of the client may run.
+            self.client.flags |= ClientFlags::CLOSE_ASAP;
+        }
+        let (line, error) = match kill {
+            Kill::Command => (
+                "Lua script killed by user with SCRIPT KILL.",
+                "Script killed by user with SCRIPT KILL...",
+            ),
+            Kill::Replaced => (
+                "Lua script aborted because another node has become the primary.",
+                "Script aborted because another node is the primary now. Its writes are undone",
+            ),
+            Kill::Shutdown | Kill::Exit => (
+                "Lua script ended because the server shuts down.",
+                "Script ended because the server shuts down",
+            ),
+        };
+        if let Some(running) = &mut self.core.scripts.running
+            && !std::mem::replace(&mut running.ended, true)
+        {
+            log::info!("{line}");
+        }
+        Tick::Kill(error)
+    }
+
+    /// Serves other clients for one turn of the event loop. During this turn, the client of the
+    /// script is back in the client list, and the tasks that the script has queued do not run.
+    /// Afterwards, the keyspace uses the time of the unit again. The clock of the node keeps
+    /// running, so that a script that polls TIME can end.
+    pub fn serve_others(&mut self, turn: impl FnOnce(&mut dyn EventLoop, &mut Core)) {
+        let ScriptHost { core, client, env, saved, .. } = self;
+        let Some(event_loop) = &mut env.event_loop else { return };
+        let (running, errors) = (core.running.addresses(), core.stats.errors_total);
+        let tasks = std::mem::take(&mut core.tasks);
+        let changes = core.log.suspend();
+        let token = client.token;
+        saved.swap(client);
+        let caller = client.caller_protocol.take();
+        let blocked = core.clients.set_blocked(client, Some(Blocked::Script));
+        if token != Client::UNCONNECTED {
+            let placeholder = Client::new(ClientId(0), token, 0);
+            core.clients.put_back(Box::new(std::mem::replace(client, placeholder)));
+        }
+        turn(&mut **event_loop, core);
+        if let Some(back) = core.clients.take(token) {
+            **client = *back;
+        }
+        core.clients.set_blocked(client, blocked);
+        client.caller_protocol = caller;
+        saved.swap(client);
+        core.tasks.splice(..0, tasks);
+        core.log.resume(changes);
+        core.running.resume(running);
+        env.unit.skip_errors(core.stats.errors_total.saturating_sub(errors));
+        core.keyspace.set_now(env.unit.now.unix_ms());
+    }
+
+    /// Counts a command that a gate refused. Returns the error for the script.
+    #[cold]
+    fn refuse(&mut self, entry: Option<&Registered>, message: String) -> Refusal {
+        match message.strip_prefix('-') {
+            Some(line) => self.core.stats.count_error_line(line.as_bytes()),
+            None => self.core.stats.count_error_line(b"ERR"),
+        }
+        // The error belongs to the refused command, not to the script.
+        self.env.unit.attribute_errors(self.core);
+        if let Some(entry) = entry {
+            self.core.stats.command(entry.id).rejected += 1;
+        }
+        message
+    }
+}
+
+/// Returns the error for a script whose command was refused. Unlike a client, a script does not
+/// learn which node serves a key.
+fn refusal_message(error: &Error) -> String {
+    match error {
+        Error::WrongArity(_) => "Wrong number of args calling Redis command from script".into(),
+        Error::ClusterDown => {
+            "Script attempted to execute a command while the cluster is down".into()
+        }
+        Error::ClusterDownReadOnly => "Script attempted to execute a write command while the \
+                                       cluster is down and readonly"
+            .into(),
+        Error::Custom(line) if &**line == PRIMARY_DOWN => {
+            "Can not execute the command on a stale replica".into()
+        }
+        error if error.is_routing() => {
+            "Script attempted to access a non local key in a cluster node".into()
+        }
+        error => format!("-{error}"),
+    }
+}

@@ -1,0 +1,244 @@
+//! Compares documents with a plain model, and checks paths and limits by examples.
+
+use base::alloc::Mover;
+use proptest::prelude::*;
+
+use super::*;
+
+fn parse(text: &str) -> Document {
+    Document::parse(text.as_bytes()).unwrap()
+}
+
+fn text(node: Node<'_>) -> String {
+    String::from_utf8(node.to_text()).unwrap()
+}
+
+fn join(parts: impl Iterator<Item = String>) -> String {
+    Vec::from_iter(parts).join(",")
+}
+
+fn select(document: &Document, path: &str) -> Result<String, Error> {
+    Ok(join(Path::parse(path.as_bytes())?.select(document.root())?.into_iter().map(text)))
+}
+
+#[test]
+fn text_comes_back_unchanged() {
+    let long = "é".repeat(40_000);
+    for sample in [
+        r#"{"b":2.0,"a":[null,true,false,{},[]],"":"\"\\\n\u0001/"}"#,
+        "[0,104,105,127,128,-1,-128,-129,-9223372036854775808,18446744073709551615]",
+        "[-0.0,0.1,1e300,1e-7,1.5e-6,0.00001,10000000000000.0,5e-324]",
+        &format!(r#"{{"{long}":["{long}"],"{long}x":1}}"#),
+    ] {
+        assert_eq!(text(parse(sample).root()), sample);
+    }
+}
+
+#[test]
+fn a_repeated_name_keeps_its_first_position_and_its_last_value() {
+    assert_eq!(text(parse(r#"[1,{"a":1,"b":2,"\u0061":3}]"#).root()), r#"[1,{"a":3,"b":2}]"#);
+    let many = join((0..900).map(|n| format!(r#""{}":{n}"#, n % 2)));
+    assert_eq!(text(parse(&format!("{{{many}}}")).root()), r#"{"0":898,"1":899}"#);
+}
+
+#[test]
+fn both_texts_of_an_embedding_take_four_bytes_for_each_number() {
+    let floats = Vec::from_iter((0..4096).map(|n| (n as f32).sin() / 9.0));
+    let bytes = Vec::from_iter(floats.iter().flat_map(|it| it.to_le_bytes()));
+    let wide = Vec::from_iter(floats.iter().map(|&it| f64::from(it)));
+    for sample in [format!("{floats:?}"), format!("{wide:?}")] {
+        let document = parse(&sample);
+        assert_eq!(document.root().as_array().unwrap().packed_f32s(), Some(&bytes[..]));
+        let read = |text: &str| serde_json::from_str::<Vec<f64>>(text).unwrap();
+        assert_eq!(read(&text(document.root())), read(&sample));
+    }
+}
+
+#[test]
+fn paths_select_their_values() {
+    let document = parse(r#"{"a":[1,2.0,3,4],"x-y":{"a":"Жb","n":2},"p":"^Ж","$":0}"#);
+    for (path, expected) in [
+        ("a[0]", "1"),
+        (".a.[-1]", "4"),
+        ("['x-y'].n", "2"),
+        (r#"$["\u0024"]"#, "0"),
+        ("$.a[3,0,3,9]", "4,1,4"),
+        ("$.a[1:-1]", "2.0,3"),
+        ("$.a[::-2]", "4,2.0"),
+        ("$.a[::0]", ""),
+        ("..a", r#"[1,2.0,3,4],"Жb""#),
+        ("$.a[?(@ == $.x-y.n || !(@ <= 3))]", "2.0,4"),
+        ("$[?@.a =~ $.p && length(@.a) == 2].n", "2"),
+        (r"$[?match(@.a, '\\p{Lu}.')].n", "2"),
+        ("$[?match(@.a, 'b')]", ""),
+        ("$[?search(@.a, 'b')].n", "2"),
+        ("$[?count(@.*) > 2][0]", "1"),
+    ] {
+        assert_eq!(select(&document, path).as_deref(), Ok(expected), "{path}");
+    }
+    for path in ["", "$.", "$..", "$[", "$[01]", "$ ", "$[?1]", r"$['\ud800']", "$[?@=~'(']"] {
+        assert!(matches!(select(&document, path), Err(Error::Path { .. })), "{path}");
+    }
+}
+
+#[test]
+fn depth_and_work_are_limited() {
+    let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
+    assert!(Document::parse(nested(DEPTH_MAX + 1).as_bytes()).is_err());
+    let deep = parse(&nested(DEPTH_MAX));
+    assert!(select(&deep, "$..*").is_ok());
+    for path in ["..*".repeat(9), "[0,0]".repeat(99) + ".a", "..[?$".repeat(5) + &"]".repeat(5)] {
+        assert_eq!(select(&deep, &path), Err(Error::TooCostly), "{path}");
+    }
+    let deepest = format!("{}[?$", "[*]".repeat(DEPTH_MAX - 2)).repeat(5) + &"]".repeat(5);
+    assert_eq!(select(&deep, &deepest).unwrap(), "[]");
+    for part in ["(", "!", "@[?", "length(", "@||"] {
+        assert!(Path::parse(format!("$[?{}@]", part.repeat(20_000)).as_bytes()).is_err());
+    }
+    let mut edits = Edits::default();
+    edits.push(vec![0], Change::Replace(deep.root()));
+    assert_eq!(edits.check(), Err(Error::TooDeep));
+}
+
+#[test]
+fn patches_follow_the_rfc() {
+    for (target, path, patch, expected) in [
+        (
+            r#"{"a":1,"b":{"c":2}}"#,
+            "$",
+            r#"{"a":null,"b":{"d":[null]}}"#,
+            r#"{"b":{"c":2,"d":[null]}}"#,
+        ),
+        ("[1]", "$", r#"{"a":{"b":null},"c":null}"#, r#"{"a":{}}"#),
+        (r#"{"a":{"a":{}}}"#, "$..a", r#"{"a":{"a":1}}"#, r#"{"a":{"a":{"a":1}}}"#),
+    ] {
+        let (mut target, patch) = (parse(target), parse(patch));
+        let places = Path::parse(path.as_bytes()).unwrap().places(target.root()).unwrap();
+        Patch::new(patch.root()).edits(places).unwrap().apply(&mut target);
+        assert_eq!(text(target.root()), expected);
+    }
+}
+
+#[test]
+fn memory_returns_after_single_removals() {
+    let mut document = parse(&format!("{{{}}}", join((0..2000).map(|n| format!(r#""{n}":{n}"#)))));
+    for n in 0..1990 {
+        let mut edits = Edits::default();
+        edits.push(vec![n / 200 + 1], Change::Remove(1));
+        edits.apply(&mut document);
+    }
+    assert_eq!(document.heap_bytes(), parse(&text(document.root())).heap_bytes());
+}
+
+/// The names and the texts of a container's entries.
+struct Model {
+    is_object: bool,
+    entries: Vec<(String, String)>,
+}
+
+impl Model {
+    /// The container is inside an array, so that edits pass a level.
+    fn text(&self) -> String {
+        let entries = self.entries.iter();
+        match self.is_object {
+            true => {
+                format!("[0,{{{}}}]", join(entries.map(|(name, it)| format!(r#""{name}":{it}"#))))
+            }
+            false => format!("[0,[{}]]", join(entries.map(|(_, it)| it.clone()))),
+        }
+    }
+
+    fn edit(&mut self, document: &mut Document, rng: &mut fastrand::Rng) {
+        let (len, rarity) = (self.entries.len(), [1, 5, 100, 500][rng.usize(..4)]);
+        let fresh = Vec::from_iter((0..rng.usize(1..400 / rarity + 2)).map(|_| entry(rng)));
+        let values = Vec::from_iter(fresh.iter().map(|(_, text)| parse(text)));
+        let insert_at = if self.is_object { len } else { rng.usize(..=len) };
+        let (mut edits, mut after, mut removed_until) = (Edits::default(), Vec::new(), 0);
+        for at in 0..=len {
+            let mut push = |change| edits.push(vec![1, at], change);
+            if at == insert_at {
+                after.extend(fresh.clone());
+                let members = fresh.iter().zip(&values);
+                match self.is_object {
+                    true => members
+                        .for_each(|(it, value)| push(Change::Add(it.0.as_bytes(), value.root()))),
+                    false => push(Change::Insert(&values)),
+                }
+            }
+            let Some((name, mut text)) = self.entries.get(at).cloned() else { break };
+            match rng.usize(..3 * rarity) {
+                0 => {
+                    let count =
+                        if self.is_object { 1 } else { rng.usize(1..=rarity).min(len - at) };
+                    push(Change::Remove(count));
+                    removed_until = removed_until.max(at + count);
+                }
+                1 => {
+                    push(Change::Replace(values[at % values.len()].root()));
+                    text = fresh[at % values.len()].1.clone();
+                }
+                2 if text.ends_with('"') => {
+                    push(Change::Append(b"tail"));
+                    text.insert_str(text.len() - 1, "tail");
+                }
+                _ => {}
+            }
+            after.extend((at >= removed_until).then_some((name, text)));
+        }
+        edits.apply(document);
+        self.entries = after;
+    }
+}
+
+fn entry(rng: &mut fastrand::Rng) -> (String, String) {
+    let value = match rng.u32(..300) {
+        0 => format!("{:?}", "x".repeat(rng.usize(8185..8200))),
+        1 => format!("[{}1]", "0.1,".repeat(300)),
+        2..50 => format!("{:?}", "y".repeat(rng.usize(..140))),
+        50..100 => format!("{}.1", rng.u8(..)),
+        _ => (rng.i64(..) >> rng.u32(..64)).to_string(),
+    };
+    (rng.u64(..).to_string(), value)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+
+    #[test]
+    fn edits_agree_with_the_model_and_spare_clones(seed: u64, is_object: bool, len in 0..900) {
+        let rng = &mut fastrand::Rng::with_seed(seed);
+        let mut model = Model { is_object, entries: (0..len).map(|_| entry(rng)).collect() };
+        let mut document = parse(&model.text());
+        let (clone, before) = (document.clone(), model.text());
+        for _ in 0..8 {
+            model.edit(&mut document, rng);
+            let mover = &mut Mover::of_everything();
+            let mut cursor = document.relocate(rng.u64(..), mover);
+            while cursor != 0 {
+                cursor = document.relocate(cursor, mover);
+            }
+            prop_assert!(text(document.root()) == model.text());
+            let outer = document.root().as_array().unwrap();
+            let container = outer.get(1).and_then(Node::container).unwrap();
+            prop_assert_eq!(container.len(), model.entries.len());
+            for (at, (name, value)) in model.entries.iter().enumerate().step_by(7) {
+                prop_assert_eq!(&text(container.get(at).unwrap()), value);
+                prop_assert!(!is_object || container.find(name.as_bytes()).unwrap().0 == at);
+            }
+        }
+        prop_assert!(text(clone.root()) == before);
+    }
+
+    #[test]
+    fn floats_keep_their_text(
+        floats in prop::collection::vec(any::<(f32, f64, u8)>(), 0..300),
+        kinds in 1..4u8,
+    ) {
+        let texts = floats.iter().map(|&(narrow, wide, kind)| {
+            let float = [number::by_text(narrow), narrow.into(), wide][usize::from(kind % kinds)];
+            ryu::Buffer::new().format(float).to_owned()
+        });
+        let sample = format!("[{}]", join(texts));
+        prop_assert_eq!(text(parse(&sample).root()), sample);
+    }
+}

@@ -1,0 +1,32 @@
+//! One node without its sockets: all of its state, and the path of a request from its arguments to
+//! its handler. [`core::Core`] holds the state, and [`dispatch`] runs commands against it. The
+//! handlers themselves are in the `commands` crate and in the modules, and the event loop is in
+//! `server`.
+//!
+//! | modules | subject |
+//! |---|---|
+//! | [`config`], [`acl`] | Directives and users. |
+//! | [`clients`] | Connected clients, with their subscriptions, pauses and tracked keys. |
+//! | [`memory`], [`observe`] | Memory limits and eviction; statistics. |
+//! | [`snapshot`], [`aof`], [`durability`] | Persistence, and replies that wait for a commit. |
+//! | [`replication`], [`migration`] | Copying data to replicas and to other shards. |
+//! | [`forward`] | The proxy behind the standalone port. |
+#![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
+#![deny(unsafe_code)]
+
+pub mod acl;
+pub mod aof;
+pub mod clients;
+pub mod config;
+pub mod core;
+pub mod dispatch;
+pub mod durability;
+pub mod forward;
+pub mod json;
+pub mod memory;
+pub mod migration;
+pub mod observe;
+pub mod replication;
+pub mod search;
+pub mod snapshot;
+pub mod types;

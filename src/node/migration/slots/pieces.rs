@@ -1,0 +1,101 @@
+//! The part of a snapshot of slots that an export has taken and not sent. Usually the snapshot runs
+//! only as fast as the export sends. But a node writes one snapshot at a time. The rest goes to a
+//! temporary file if another snapshot must begin, such as that for a replica.
+
+use std::collections::VecDeque;
+use std::io;
+
+use base::limits::SYNC_STREAM_BYTES_MAX;
+use bytes::Bytes;
+
+use crate::config::Config;
+use crate::replication::Spool;
+use crate::snapshot::Snapshots;
+
+/// The bytes are sent in this order: from the memory, from the file, and from the snapshot.
+#[derive(Default)]
+pub(super) struct Pieces {
+    memory: VecDeque<Bytes>,
+    /// Gets all further pieces of the snapshot.
+    file: Option<Spool>,
+    /// The number of bytes that were read from the file.
+    read_bytes: u64,
+    /// Whether the snapshot has ended. The running snapshot then belongs to somebody else.
+    pub(super) is_complete: bool,
+}
+
+impl Pieces {
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.memory.iter().map(Bytes::len).sum()
+    }
+
+    pub(super) fn are_all_sent(&self) -> bool {
+        let is_read = self.file.as_ref().is_none_or(|file| file.end() == self.read_bytes);
+        self.is_complete && self.memory.is_empty() && is_read
+    }
+
+    /// Whether [`Pieces::pop`] has bytes.
+    pub(super) fn can_pop(&self, snapshots: &Snapshots) -> bool {
+        let has_more = match &self.file {
+            Some(file) => self.read_bytes < file.written(),
+            None => !self.is_complete && snapshots.has_pieces(),
+        };
+        has_more || !self.memory.is_empty()
+    }
+
+    /// Whether [`Pieces::take_early`] has work.
+    pub(super) fn can_take_early(&self, snapshots: &Snapshots) -> bool {
+        let is_wanted = match &self.file {
+            Some(file) => file.unwritten_bytes() < SYNC_STREAM_BYTES_MAX,
+            None => snapshots.delays_clients(),
+        };
+        is_wanted && !self.is_complete && snapshots.has_pieces()
+    }
+
+    /// Takes pieces before they can be sent, so that neither clients nor other snapshots wait for
+    /// the target.
+    pub(super) fn take_early(
+        &mut self,
+        snapshots: &mut Snapshots,
+        config: &Config,
+    ) -> io::Result<()> {
+        if self.file.is_none() && !self.is_complete && snapshots.is_awaited() {
+            log::info!("Another snapshot must begin. A temporary file keeps the migrating keys.");
+            self.file = Some(Spool::create(0, config, snapshots.waker())?);
+        }
+        if self.file.as_ref().is_some_and(Spool::has_failed) {
+            return Err(io::Error::other("a write has failed"));
+        }
+        while self.can_take_early(snapshots)
+            && let Some(piece) = snapshots.next_piece()
+        {
+            match &mut self.file {
+                Some(file) => file.push(piece),
+                None => self.memory.push_back(piece),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the next bytes, but at most `bytes_max`.
+    pub(super) fn pop(
+        &mut self,
+        bytes_max: usize,
+        snapshots: &mut Snapshots,
+    ) -> io::Result<Option<Bytes>> {
+        if self.memory.is_empty() && self.can_pop(snapshots) {
+            match &self.file {
+                Some(file) => {
+                    let piece = file.read(self.read_bytes)?;
+                    self.read_bytes += piece.len() as u64;
+                    self.memory.push_back(piece);
+                }
+                None => self.memory.extend(snapshots.next_piece()),
+            }
+        }
+        Ok(match self.memory.front_mut() {
+            Some(piece) if piece.len() > bytes_max => Some(piece.split_to(bytes_max)),
+            _ => self.memory.pop_front(),
+        })
+    }
+}

@@ -1,0 +1,281 @@
+//! [`Stats`] and its counters.
+
+use std::collections::BTreeMap;
+
+use base::CommandId;
+use base::limits::ERROR_CODES_MAX;
+use base::resp::Error;
+
+use super::command_log::{CommandLog, LogKind};
+use super::durations::Durations;
+use super::hot_keys::HotKeys;
+use super::latency::LatencyMonitor;
+use super::rates::{BufferPeak, Rates, RecentPeaks};
+use super::slot_stats::SlotStats;
+use super::slot_usage::SlotUsage;
+use super::system::System;
+use super::top_keys::KeyWatch;
+
+#[derive(Clone, Debug, Default)]
+pub struct CommandStats {
+    pub calls: u64,
+    /// Duration of all runs in nanoseconds.
+    pub nanos: u64,
+    /// Number of times that a gate refused the command.
+    pub rejected: u64,
+    /// Number of runs with an error reply.
+    pub failed: u64,
+    /// Created at the first run with latency-tracking.
+    pub durations: Option<Box<Durations>>,
+}
+
+/// The limits from which a command needs more than its counters: an entry in a log, a line for
+/// MONITOR, or a share of a slot or a hot key. So each command compares two numbers, and a feature
+/// that is off costs nothing. Every command reaches the default limits.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Triggers {
+    pub nanos: u64,
+    /// The limit for the request and for the reply.
+    pub bytes: usize,
+}
+
+/// All commands that have reached the slow log.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct SlowCommands {
+    pub count: u64,
+    pub total_us: u64,
+    pub longest_us: u64,
+}
+
+/// All figures of a node. The plain counters are public, because they depend on nothing else.
+#[derive(Debug, Default)]
+pub struct Stats {
+    pub triggers: Triggers,
+    /// The index is the `LogKind`.
+    command_logs: [CommandLog; 3],
+    pub slow_commands: SlowCommands,
+    pub slots: SlotStats,
+    /// The running or the last measurement for a balance.
+    pub slot_usage: Option<SlotUsage>,
+    /// `Some` while somebody looks at the top keys of the cluster.
+    pub key_watch: Option<Box<KeyWatch>>,
+    /// The running or the last recording of HOTKEYS.
+    pub hot_keys: Option<Box<HotKeys>>,
+    pub latency: LatencyMonitor,
+    /// The cron replaces this sample.
+    pub system: System,
+    rates: Rates,
+    peaks: RecentPeaks,
+    /// The index is the `CommandId`.
+    pub commands: Vec<CommandStats>,
+    errors: BTreeMap<Box<[u8]>, u64>,
+    pub errors_total: u64,
+    pub commands_processed: u64,
+    pub connections_received: u64,
+    /// Number of connections refused because of maxclients.
+    pub connections_rejected: u64,
+    pub net_input_bytes: u64,
+    /// Number of failed commands from the primary.
+    pub unexpected_errors: u64,
+    /// The requests of the standalone port that have gone over links.
+    pub forwarded_requests: u64,
+    pub net_repl_input_bytes: u64,
+    pub net_output_bytes: u64,
+    pub reads_processed: u64,
+    pub writes_processed: u64,
+    /// Number of clients closed because of maxmemory-clients.
+    pub evicted_clients: u64,
+    /// Number of packed values that were checked because of sanitize-dump-payload. This server
+    /// always checks them, but only counts them with this setting.
+    pub dump_payload_sanitizations: u64,
+    pub full_syncs: u64,
+    pub partial_syncs: u64,
+    /// Number of replicas that asked to continue, but needed a snapshot.
+    pub partial_syncs_refused: u64,
+    pub net_repl_output_bytes: u64,
+    pub acl_denied_auth: u64,
+    pub acl_denied_commands: u64,
+    pub acl_denied_keys: u64,
+    pub acl_denied_channels: u64,
+    pub acl_denied_databases: u64,
+    pub acl_denied_certificates: u64,
+    pub reply_buffer_shrinks: u64,
+    pub reply_buffer_expands: u64,
+    pub loop_turns: u64,
+    /// Duration of all turns without the time spent waiting, in nanoseconds.
+    pub loop_nanos: u64,
+    pub turns: TurnCounts,
+    pub query_limit_disconnections: u64,
+    pub output_limit_disconnections: u64,
+    pub turn_nanos_max: u64,
+    pub turn_commands_max: u64,
+    pub cron_nanos: u64,
+    pub command_nanos: u64,
+    /// The value of `commands_processed` at the start of the turn.
+    turn_commands_before: u64,
+}
+
+/// The limits between the groups of [`TurnCounts`], as powers of two in nanoseconds: from 65
+/// microseconds to 4.3 seconds.
+const TURN_LEVELS: std::ops::Range<u32> = 16..33;
+
+/// Numbers of turns of the event loop, by duration.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TurnCounts {
+    counts: [u64; (TURN_LEVELS.end - TURN_LEVELS.start) as usize + 1],
+}
+
+impl TurnCounts {
+    #[inline]
+    fn add(&mut self, nanos: u64) {
+        let level = (nanos >> TURN_LEVELS.start).checked_ilog2().map_or(0, |level| level + 1);
+        self.counts[(level as usize).min(self.counts.len() - 1)] += 1;
+    }
+
+    /// Returns pairs of a duration in nanoseconds and the number of turns that were shorter. Turns
+    /// that were longer than the last duration are left out.
+    pub fn cumulative(&self) -> impl Iterator<Item = (u64, u64)> {
+        let mut counted = 0;
+        TURN_LEVELS.zip(&self.counts).map(move |(level, count)| {
+            counted += count;
+            (1 << level, counted)
+        })
+    }
+}
+
+/// The longest error code, including the space after it.
+const CODE_BYTES_MAX: usize = 32;
+/// The code for all errors whose own code has no room in the table. Valkey has the same name.
+const OVERFLOW_CODE: &[u8] = b"ERRORSTATS_OVERFLOW";
+
+impl Stats {
+    pub fn new(commands: usize) -> Self {
+        Stats { commands: vec![CommandStats::default(); commands], ..Stats::default() }
+    }
+
+    /// Resets the counters and the rates that follow from them.
+    pub fn reset(&mut self) {
+        let counted = std::mem::replace(self, Stats::new(self.commands.len()));
+        (self.command_logs, self.latency) = (counted.command_logs, counted.latency);
+        (self.system, self.peaks, self.hot_keys) =
+            (counted.system, counted.peaks, counted.hot_keys);
+    }
+
+    /// Call this when more commands may have to be recorded. The next command that ends computes
+    /// the triggers again.
+    pub fn renew_triggers(&mut self) {
+        self.triggers = Triggers::default();
+    }
+
+    pub fn command_log(&self, kind: LogKind) -> &CommandLog {
+        &self.command_logs[kind as usize]
+    }
+
+    pub fn command_log_mut(&mut self, kind: LogKind) -> &mut CommandLog {
+        &mut self.command_logs[kind as usize]
+    }
+
+    /// Updates the rates. Call this every 100 ms.
+    pub fn sample_rates(&mut self, monotonic_us: u64, now_s: u64) {
+        let rates = &mut self.rates;
+        for (rate, counter) in [
+            (&mut rates.commands, self.commands_processed),
+            (&mut rates.net_input, self.net_input_bytes),
+            (&mut rates.net_output, self.net_output_bytes),
+            (&mut rates.net_repl_input, self.net_repl_input_bytes),
+            (&mut rates.net_repl_output, self.net_repl_output_bytes),
+            (&mut rates.turns, self.loop_turns),
+        ] {
+            rate.sample(monotonic_us, counter, 1_000_000);
+        }
+        rates.turn_us.sample(self.loop_turns, self.loop_nanos / 1000, 1);
+        // Old maxima must also disappear if there are no clients.
+        self.note_buffers(BufferPeak::default(), now_s);
+    }
+
+    pub fn rates(&self) -> &Rates {
+        &self.rates
+    }
+
+    /// Includes the buffers of a client in [`Stats::largest_buffers`].
+    pub fn note_buffers(&mut self, buffers: BufferPeak, now_s: u64) {
+        self.peaks.note(buffers, now_s);
+    }
+
+    /// The largest buffers of clients in the last seconds.
+    pub fn largest_buffers(&self) -> BufferPeak {
+        self.peaks.largest()
+    }
+
+    /// Each error code with the number of its replies.
+    pub fn errors(&self) -> impl Iterator<Item = (&[u8], u64)> {
+        self.errors.iter().map(|(code, count)| (&**code, *count))
+    }
+
+    /// Counts an error reply by its code, which is the first word of the line.
+    pub fn count_error(&mut self, error: &Error) {
+        // The node has few codes of its own. They keep their room when scripts invent many codes.
+        self.count_code(error.to_string().as_bytes(), 2 * ERROR_CODES_MAX);
+    }
+
+    /// Counts an error reply of a script by its code. `line` is the error line.
+    pub fn count_error_line(&mut self, line: &[u8]) {
+        self.count_code(line, ERROR_CODES_MAX);
+    }
+
+    /// Counts the code of an error line. If `codes_max` codes are known, a new code counts as
+    /// `OVERFLOW_CODE`.
+    fn count_code(&mut self, line: &[u8], codes_max: usize) {
+        // A line that does not start with a code counts as ERR. The client gets a line break
+        // as a space, so a line break ends the code, too.
+        let end = line.iter().take(CODE_BYTES_MAX).position(|b| b" \r\n".contains(b));
+        let code = end.map_or(&b"ERR"[..], |end| &line[..end]);
+        let has_room = self.errors.len() < codes_max || self.errors.contains_key(code);
+        let code = if has_room { code } else { OVERFLOW_CODE };
+        self.errors_total += 1;
+        match self.errors.get_mut(code) {
+            Some(count) => *count += 1,
+            None => {
+                self.errors.insert(code.into(), 1);
+            }
+        }
+    }
+
+    /// Counts the error reply for a protocol error. The connection closes after it.
+    pub fn count_protocol_error(&mut self) {
+        self.count_error(&Error::Custom("ERR Protocol error".into()));
+    }
+
+    /// Counts a turn of the event loop. `nanos` is its duration without the time spent waiting.
+    #[inline]
+    pub fn note_turn(&mut self, nanos: u64) {
+        let commands = self.commands_processed - self.turn_commands_before;
+        self.turn_commands_before = self.commands_processed;
+        self.loop_turns += 1;
+        self.loop_nanos += nanos;
+        self.turns.add(nanos);
+        self.turn_nanos_max = self.turn_nanos_max.max(nanos);
+        self.turn_commands_max = self.turn_commands_max.max(commands);
+    }
+
+    #[inline]
+    pub fn command(&mut self, id: CommandId) -> &mut CommandStats {
+        &mut self.commands[id.0 as usize]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn turns_are_counted_by_duration() {
+        let mut turns = TurnCounts::default();
+        for nanos in [0, 65_535, 65_536, 131_071, 131_072, 1 << 32, u64::MAX] {
+            turns.add(nanos);
+        }
+        let counted: Vec<_> = turns.cumulative().collect();
+        assert_eq!(counted[..3], [(65_536, 2), (131_072, 4), (262_144, 5)]);
+        assert_eq!(counted.last(), Some(&(1 << 32, 5)));
+    }
+}

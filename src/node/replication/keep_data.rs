@@ -1,0 +1,88 @@
+//! `replica-keep-data`: a replica refuses the snapshot of a primary that has restarted without its
+//! data. The replica checks twice: the offset in the answer to PSYNC, and the number of keys at the
+//! beginning of the snapshot. In a cluster, it then tries to take over.
+//!
+//! A shard with members needs no such guess. Its restarted primary serves no replica before it has
+//! won an election, and a member with more data wins instead.
+
+use storage::log::Position;
+
+use super::primary_link::PrimaryLink;
+use super::{DataState, Env, Replication};
+use crate::config::ReplicaKeepData;
+
+/// A replica assumes data loss if it has over `DATA_LOSS_FACTOR` times as many keys as its primary.
+const DATA_LOSS_FACTOR: u64 = 100;
+
+/// Whether this replica is ahead of a primary with this offset, and may replace the primary.
+fn can_rescue(offset: u64, env: &Env<'_>) -> bool {
+    offset < env.log.end() && env.cluster.is_some()
+}
+
+impl Replication {
+    /// Returns the link if the data of this replica is protected from a snapshot at `offer`.
+    fn protected_from(&self, offer: &Position, env: &Env<'_>) -> Option<&PrimaryLink> {
+        let keeps = match env.config.replica_keep_data {
+            _ if env.cluster.as_ref().is_some_and(|cluster| cluster.members().is_governed()) => {
+                false
+            }
+            ReplicaKeepData::Auto => env.cluster.is_some(),
+            ReplicaKeepData::Yes => true,
+            ReplicaKeepData::No => false,
+        };
+        let has_copy = matches!(self.data, DataState::Exact | DataState::Diverged);
+        self.link().filter(|it| keeps && has_copy && self.history.id != offer.id && it.has_synced)
+    }
+
+    /// Whether the position of a snapshot alone shows that the primary has lost data.
+    pub(super) fn refuses_offer(&mut self, offer: &Position, env: &mut Env<'_>) -> bool {
+        let Some(link) = self.protected_from(offer, env) else { return false };
+        // If the link was never up, this replica's offset comes from a file and may be outdated.
+        // Then only the numbers of keys are compared.
+        let was_up = link.down_since_ms.is_some();
+        let has_data = env.keyspace.total_keys() > 0 || env.config.min_replicas_to_ack.is_on();
+        let refuses = link.refused.as_ref() == Some(&offer.id)
+            || was_up && has_data && can_rescue(offer.offset, env);
+        if refuses {
+            log::warn!(
+                "The primary has restarted without data that this replica has. This replica keeps \
+                 its data. If it does not take over, use REPLICAOF NO ONE or CLUSTER FAILOVER \
+                 FORCE, or set replica-keep-data to no."
+            );
+            self.keep_data(offer, false, env);
+        }
+        refuses
+    }
+
+    /// Whether the snapshot at `offer` has far fewer `keys` than this replica.
+    pub(super) fn refuses_keys(&mut self, offer: &Position, keys: u64, env: &mut Env<'_>) -> bool {
+        let Some(link) = self.protected_from(offer, env) else { return false };
+        // Clients may have deleted the keys while this replica did not run.
+        let is_outdated = env.config.replica_keep_data == ReplicaKeepData::Auto
+            && link.down_since_ms.is_none()
+            && (keys > 0 || offer.offset > env.log.end());
+        let refuses = !is_outdated && keys < env.keyspace.total_keys().div_ceil(DATA_LOSS_FACTOR);
+        if refuses {
+            log::warn!(
+                "The primary has restarted with {keys} keys. This replica keeps its data, as \
+                 replica-keep-data demands. Make it the primary with REPLICAOF NO ONE or CLUSTER \
+                 FAILOVER TAKEOVER, or set replica-keep-data to no"
+            );
+            self.keep_data(offer, true, env);
+        }
+        refuses
+    }
+
+    fn keep_data(&mut self, offer: &Position, is_nearly_empty: bool, env: &mut Env<'_>) {
+        // After a serious loss, later snapshots of this history are refused, too. After a small
+        // loss without min-replicas-to-ack, the replica may synchronize again.
+        if is_nearly_empty || offer.offset == 0 || env.config.min_replicas_to_ack.is_on() {
+            self.link_mut().expect("only a replica is protected").refused = Some(offer.id.clone());
+        }
+        if can_rescue(offer.offset, env)
+            && let Some(cluster) = &mut env.cluster
+        {
+            cluster.with_role(|role, cx| role.rescue_data(env.now.ms(), cx));
+        }
+    }
+}

@@ -1,0 +1,590 @@
+//! The session of one replica: what the replica gets next, what it has acknowledged, and when it is
+//! closed. A replica gets a snapshot, as a file or as a stream, and then the log. All replicas read
+//! the same log, each at its own speed.
+
+use std::io::{self, Read};
+use std::ops::RangeInclusive;
+
+use base::io::disk::File;
+use base::io::net::SendQueue;
+use base::limits::SYNC_CHUNK_BYTES;
+use base::resp::Output;
+use base::text::strerror;
+use bytes::Bytes;
+use cluster::NodeId;
+use consensus::shard::Term;
+use storage::log::Log;
+
+use super::send_snapshot::{Pace, SharedSnapshot};
+use super::spool::Spool;
+use super::{Action, Env, Replication};
+use crate::clients::ClientId;
+use crate::config::ReplicaOf;
+use crate::snapshot::{Contents, Snapshots};
+
+/// The options that a client sets with REPLCONF.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// The port that the replica listens on, or 0.
+    pub port: i64,
+    /// The address that the replica announces, if it differs from its real address.
+    pub address: Option<Box<str>>,
+    /// Only in cluster mode. Replicas that run Redis do not send their node ID.
+    pub node: Option<NodeId>,
+    /// The term whose log the replica wants, if its shard has members.
+    pub term: Option<Term<NodeId>>,
+    /// Whether the replica reads a snapshot of unknown length that ends with a mark (`capa eof`).
+    pub takes_streams: bool,
+    /// Whether the reply to PSYNC may contain a new replication ID (`capa psync2`).
+    pub takes_new_id: bool,
+    /// Whether the replica has named its version. Valkey 8 and later do that, and Redis does not.
+    pub has_version: bool,
+    /// Whether the replica runs this program (`capa redis-rust`), which names a version of Valkey.
+    pub is_ours: bool,
+    /// Whether the client wants no changes after the snapshot.
+    pub snapshot_only: bool,
+    /// `None` for the whole data set.
+    pub filter: Option<Contents>,
+}
+
+/// The offsets of one REPLCONF ACK.
+#[derive(Clone, Copy, Debug)]
+pub struct Ack {
+    /// See [`Session::acked`].
+    pub processed: u64,
+    /// The replica has the log on its disk up to this offset.
+    pub synced: u64,
+    /// See [`Session::confirmed`].
+    pub confirmed: u64,
+}
+
+/// The source of the bytes that a replica gets after its `output`.
+pub(super) enum State {
+    /// The snapshot has not begun (Redis: WAIT_BGSAVE_START).
+    WaitsForSnapshot,
+    /// The snapshot is being written to a file (Redis: WAIT_BGSAVE_END).
+    WaitsForFile,
+    /// `left` bytes of the file are not read yet.
+    SendsFile {
+        file: File,
+        left: u64,
+    },
+    /// The snapshot is sent while it is made. A slow replica still reads a complete stream when the
+    /// next snapshot begins.
+    SendsStream {
+        pace: Pace,
+        is_complete: bool,
+    },
+    /// The log follows as soon as the replica has loaded the streamed snapshot.
+    WaitsForAck,
+    SendsLog,
+}
+
+/// One replica. All offsets are offsets in the log.
+pub struct Session {
+    pub(super) client: ClientId,
+    pub(super) options: Options,
+    ip: Box<str>,
+    pub(super) state: State,
+    /// Protocol lines and pieces of the snapshot that wait to be sent.
+    pub(super) output: Output,
+    /// Whether the replica has used SYNC instead of PSYNC. Then it sends no acknowledgements.
+    pub(super) uses_sync: bool,
+    /// The offset of the next byte to send. `None` before the snapshot begins, and for clients that
+    /// want only a snapshot.
+    pub(super) next: Option<u64>,
+    acked: u64,
+    synced: u64,
+    confirmed: u64,
+    heard_ms: u64,
+    /// Whether the replica has loaded its snapshot, or needs none. An acknowledgement shows that.
+    has_loaded: bool,
+    /// Whether the replica was sent the whole log at least once.
+    pub(super) has_caught_up: bool,
+    /// The number of unsent bytes of the log when the replica finished loading its snapshot.
+    /// `None` before that, and 0 after the replica has caught up.
+    pub(super) first_gap_bytes: Option<u64>,
+    /// When the replica last accepted bytes or had nothing left to accept.
+    pub(super) sent_ms: u64,
+}
+
+/// The connection of a replica must be closed. The reason is in the server log.
+pub struct Ended;
+
+fn unreadable(what: &str) -> impl FnOnce(io::Error) -> Ended {
+    move |error| {
+        log::warn!("{what}: {}", strerror(&error));
+        Ended
+    }
+}
+
+impl Session {
+    /// `peer` is the address of the connection, with its port.
+    pub(super) fn new(client: ClientId, peer: &str, options: Options, now_ms: u64) -> Session {
+        let ip = peer.rsplit_once(':').map_or("", |(ip, _)| ip);
+        Session {
+            client,
+            options,
+            ip: ip.trim_matches(['[', ']']).into(),
+            state: State::WaitsForSnapshot,
+            output: Output::default(),
+            uses_sync: false,
+            next: None,
+            acked: 0,
+            synced: 0,
+            confirmed: 0,
+            heard_ms: now_ms,
+            has_loaded: false,
+            has_caught_up: false,
+            first_gap_bytes: None,
+            sent_ms: now_ms,
+        }
+    }
+
+    /// Sends the log from the offset `next` on, without a snapshot.
+    pub(super) fn resume(&mut self, next: u64, log: &Log) {
+        assert!(next <= log.end(), "a replica that is ahead needs a snapshot");
+        (self.state, self.next) = (State::SendsLog, Some(next));
+        (self.has_loaded, self.has_caught_up) = (true, next >= log.start());
+    }
+
+    pub fn options(&self) -> &Options {
+        &self.options
+    }
+
+    /// The announced address of the replica, or else its real address.
+    pub fn address(&self) -> &str {
+        self.options.address.as_deref().unwrap_or(&self.ip)
+    }
+
+    pub(super) fn listens_at(&self) -> ReplicaOf {
+        let port = u16::try_from(self.options.port).unwrap_or(0);
+        ReplicaOf { host: self.address().as_bytes().to_vec(), port }
+    }
+
+    /// The name in the server log (Redis: replicationGetSlaveName).
+    pub(super) fn name(&self) -> String {
+        match self.options.port {
+            0 => format!("{}:<unknown-replica-port>", self.address()),
+            port => format!("{}:{port}", self.address()),
+        }
+    }
+
+    /// Whether the whole snapshot is sent, so that the replica gets the log.
+    pub fn is_online(&self) -> bool {
+        matches!(self.state, State::WaitsForAck | State::SendsLog)
+    }
+
+    /// The state as INFO shows it.
+    pub fn state_name(&self) -> &'static str {
+        match self.state {
+            State::WaitsForSnapshot
+            | State::WaitsForFile
+            | State::SendsStream { is_complete: false, .. } => "wait_bgsave",
+            State::SendsFile { .. } | State::SendsStream { .. } => "send_bulk",
+            State::WaitsForAck | State::SendsLog => "online",
+        }
+    }
+
+    /// The offset up to which the replica has processed the log.
+    pub fn acked(&self) -> u64 {
+        self.acked
+    }
+
+    /// The offset up to which the replica has the log as safely as its own settings promise: in its
+    /// append-only file, or in memory if it has no such file. A replica that runs Redis confirms
+    /// all that it has processed.
+    pub fn confirmed(&self) -> u64 {
+        self.confirmed
+    }
+
+    /// When the replica last showed that it is alive.
+    pub fn heard_ms(&self) -> u64 {
+        self.heard_ms
+    }
+
+    pub(super) fn silent_s(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.heard_ms) / 1000
+    }
+
+    /// The seconds since an online replica last showed that it is alive. 0 for other replicas.
+    pub fn lag_s(&self, now_ms: u64) -> u64 {
+        if self.is_online() { self.silent_s(now_ms) } else { 0 }
+    }
+
+    /// Whether the replica has recently accepted bytes, or has reported that it loads its snapshot.
+    pub(super) fn makes_progress(&self, now_ms: u64) -> bool {
+        // A replica that loads its snapshot reports less regularly.
+        let silence_ms_max = if self.has_caught_up { 3000 } else { 8000 };
+        let last_ms = if self.has_loaded { self.sent_ms } else { self.sent_ms.max(self.heard_ms) };
+        now_ms.abs_diff(last_ms) < silence_ms_max
+    }
+
+    pub(super) fn unsent_bytes(&self, log: &Log) -> u64 {
+        self.next.map_or(0, |next| log.end() - next)
+    }
+
+    /// Returns whether there are bytes to send. Goes to the next state whenever a source is used
+    /// up. `log_spool` has the part of the log that is no longer in memory.
+    fn poll(&mut self, log: &Log, log_spool: Option<&Spool>, now_ms: u64) -> Result<bool, Ended> {
+        let failed = || unreadable("Read error sending DB to replica");
+        while self.output.pending() == 0 {
+            match &mut self.state {
+                State::SendsFile { left: 0, .. } => {
+                    log::info!("Synchronization with replica {} succeeded", self.name());
+                    (self.state, self.heard_ms) = (State::SendsLog, now_ms);
+                }
+                State::SendsFile { file, left } => {
+                    let piece = read_piece(file, *left).map_err(failed())?;
+                    *left -= piece.len() as u64;
+                    self.output.push_shared(piece);
+                }
+                State::SendsStream { pace: pace @ Pace::Behind { .. }, .. } => {
+                    pace.catch_up(&mut self.output).map_err(failed())?;
+                    if matches!(pace, Pace::Behind { .. }) && self.output.pending() == 0 {
+                        return Ok(false);
+                    }
+                }
+                State::SendsStream { is_complete: true, .. } => {
+                    log::info!(
+                        "Streamed RDB transfer with replica {} succeeded (socket). Waiting for \
+                         REPLCONF ACK from replica to enable streaming",
+                        self.name()
+                    );
+                    (self.state, self.heard_ms) = (State::WaitsForAck, now_ms);
+                    self.has_loaded = false;
+                }
+                State::WaitsForAck | State::SendsLog if self.next.is_none() => {
+                    log::info!(
+                        "RDB transfer completed, rdb only replica ({}) should be disconnected asap",
+                        self.name()
+                    );
+                    return Err(Ended);
+                }
+                State::WaitsForAck if self.has_loaded => self.state = State::SendsLog,
+                State::SendsLog => return self.poll_log(log, log_spool, now_ms),
+                State::WaitsForSnapshot
+                | State::WaitsForFile
+                | State::SendsStream { .. }
+                | State::WaitsForAck => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    fn poll_log(
+        &mut self,
+        log: &Log,
+        log_spool: Option<&Spool>,
+        now_ms: u64,
+    ) -> Result<bool, Ended> {
+        let next = self.next.expect("a replica that gets the log has an offset");
+        // A replica reads the log only after it has loaded its snapshot.
+        if self.has_loaded || self.uses_sync {
+            self.first_gap_bytes.get_or_insert(log.end() - next);
+        }
+        if next == log.end() {
+            if self.first_gap_bytes.is_some() {
+                (self.first_gap_bytes, self.has_caught_up) = (Some(0), true);
+            }
+            self.sent_ms = now_ms;
+            return Ok(false);
+        }
+        if next < log.start() {
+            let piece = log_spool.ok_or(Ended)?.read(next);
+            let piece = piece.map_err(unreadable("Can't read the log for a replica"))?;
+            self.next = Some(next + piece.len() as u64);
+            self.output.push_shared(piece);
+        }
+        Ok(true)
+    }
+
+    /// Asserts that the next bytes for the replica exist, or are being made. `kept` has the offsets
+    /// that the log can still send.
+    pub(super) fn check(&self, kept: &RangeInclusive<u64>, snapshot: Option<&SharedSnapshot>) {
+        assert!(self.next.is_none_or(|next| kept.contains(&next)), "the log has the next byte");
+        match (&self.state, snapshot) {
+            (State::WaitsForSnapshot, _) => assert_eq!(self.next, None, "no snapshot has begun"),
+            (State::WaitsForFile, Some(&SharedSnapshot::File { offset, .. })) => {
+                assert!(self.next.is_none_or(|next| next == offset), "the log follows the file");
+            }
+            (State::SendsStream { .. }, Some(SharedSnapshot::Stream { .. })) => {}
+            (State::WaitsForFile | State::SendsStream { is_complete: false, .. }, _) => {
+                panic!("a replica waits for a snapshot that nobody makes");
+            }
+            _ => {}
+        }
+    }
+
+    /// The kind of synchronization, if the replica has exceeded `repl-timeout`.
+    fn timed_out_in(&self, timeout_s: u64, now_ms: u64) -> Option<&'static str> {
+        if self.is_online() && !self.uses_sync && self.silent_s(now_ms) > timeout_s {
+            return Some("streaming");
+        }
+        // The log grows while a replica does not read its snapshot, or stops catching up.
+        let must_read = match self.state {
+            State::SendsLog => !self.has_caught_up && (self.has_loaded || self.uses_sync),
+            State::SendsFile { .. } | State::SendsStream { .. } => self.output.pending() > 0,
+            State::WaitsForSnapshot | State::WaitsForFile | State::WaitsForAck => false,
+        };
+        (must_read && now_ms.saturating_sub(self.sent_ms) / 1000 > timeout_s).then_some("full")
+    }
+}
+
+/// Reads the next piece of a file that has `left` more bytes.
+fn read_piece(file: &mut File, left: u64) -> io::Result<Bytes> {
+    let mut piece = Vec::with_capacity(left.min(SYNC_CHUNK_BYTES as u64) as usize);
+    file.take(piece.capacity() as u64).read_to_end(&mut piece)?;
+    if piece.is_empty() {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(piece.into())
+}
+
+/// Bytes that wait for the socket of a replica.
+pub enum Unsent<'a> {
+    Output(&'a mut Output),
+    /// The log in memory, from the offset `next` on.
+    Log {
+        log: &'a Log,
+        next: &'a mut u64,
+    },
+}
+
+impl SendQueue for Unsent<'_> {
+    fn is_sent(&self) -> bool {
+        match self {
+            Unsent::Output(output) => output.is_sent(),
+            Unsent::Log { log, next } => **next == log.end(),
+        }
+    }
+
+    fn slices<'a>(&'a self, out: &mut [&'a [u8]]) -> usize {
+        match self {
+            Unsent::Output(output) => output.slices(out),
+            Unsent::Log { log, next } => log.slices(**next, out),
+        }
+    }
+
+    fn advance(&mut self, count: usize) {
+        match self {
+            Unsent::Output(output) => output.advance(count),
+            Unsent::Log { next, .. } => **next += count as u64,
+        }
+    }
+}
+
+/// The point in a turn at which a replica gets bytes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Round {
+    /// For new changes, so that they go to replicas before clients get the replies.
+    BeforeReplies,
+    /// For snapshots, and for changes that come from a file.
+    AfterReplies,
+}
+
+impl Replication {
+    /// All replicas, in the order in which they have asked to synchronize.
+    #[inline]
+    pub fn sessions(&self) -> &[Session] {
+        &self.sessions
+    }
+
+    pub fn online_sessions(&self) -> impl Iterator<Item = &Session> {
+        self.sessions.iter().filter(|session| session.is_online())
+    }
+
+    pub(super) fn session_mut(&mut self, client: ClientId) -> Option<&mut Session> {
+        self.sessions.iter_mut().find(|session| session.client == client)
+    }
+
+    /// The REPLCONF options of a client, which need not be a replica yet.
+    pub fn options_mut(&mut self, client: ClientId) -> &mut Options {
+        match self.sessions.iter_mut().find(|session| session.client == client) {
+            Some(session) => &mut session.options,
+            None => self.announced.entry(client).or_default(),
+        }
+    }
+
+    /// REPLCONF ACK
+    pub fn on_ack(&mut self, client: ClientId, ack: Ack, now_ms: u64) {
+        if let Some(session) = self.session_mut(client) {
+            session.acked = session.acked.max(ack.processed);
+            session.synced = session.synced.max(ack.synced);
+            session.confirmed = session.confirmed.max(ack.confirmed);
+            (session.heard_ms, session.has_loaded) = (now_ms, true);
+        }
+    }
+
+    /// A replica that loads its snapshot sends only empty lines (Redis: processInlineBuffer).
+    pub fn on_empty_line(&mut self, client: ClientId, now_ms: u64) {
+        if let Some(session) = self.session_mut(client) {
+            session.heard_ms = now_ms;
+        }
+    }
+
+    /// The number of replicas that have the log up to `offset`, in memory or `on_disk`.
+    pub fn copies_of(&self, offset: u64, on_disk: bool) -> usize {
+        let has_copy = |it: &&Session| offset <= if on_disk { it.synced } else { it.acked };
+        self.online_sessions().filter(has_copy).count()
+    }
+
+    /// Whether all replicas have acknowledged the log up to `offset`.
+    pub fn all_have(&self, offset: u64) -> bool {
+        self.sessions.iter().all(|session| session.acked >= offset)
+    }
+
+    /// Logs the replicas that lack changes before `offset`, at a shutdown.
+    pub fn log_lagging(&self, offset: u64, now_ms: u64) {
+        let (count, mut in_sync) = (self.sessions.len(), self.sessions.len());
+        for session in self.sessions.iter().filter(|session| session.acked < offset) {
+            in_sync -= 1;
+            log::info!(
+                "Lagging replica {} reported offset {} behind master, lag={}, state={}.",
+                session.name(),
+                offset - session.acked,
+                session.lag_s(now_ms),
+                session.state_name(),
+            );
+        }
+        if count > 0 {
+            log::info!("{in_sync} of {count} replicas are in sync when shutting down.");
+        }
+    }
+
+    /// Asks the replicas for acknowledgements at the end of this turn.
+    #[inline]
+    pub fn request_acks(&mut self) {
+        self.wants_acks = true;
+    }
+
+    /// Like [`Replication::request_acks`], but the request names this primary's time of day.
+    pub fn tell_time(&mut self, unix_ms: u64) {
+        (self.wants_acks, self.told_time_ms) = (true, Some(unix_ms));
+    }
+
+    /// Begins a round, and returns the replicas that belong to it.
+    pub fn begin_round(&mut self, round: Round, env: &mut Env<'_>) -> Vec<ClientId> {
+        match round {
+            Round::BeforeReplies => {
+                self.wants_turn = false;
+                self.cancel_unused_file(env);
+                let wants_acks = std::mem::take(&mut self.wants_acks);
+                let time_ms = self.told_time_ms.take();
+                if wants_acks && !self.sessions.is_empty() && self.extends_log(env) {
+                    let mut digits = itoa::Buffer::new();
+                    let time = time_ms.map_or("*", |ms| digits.format(ms));
+                    env.log.tell_replicas(&[b"REPLCONF", b"GETACK", time.as_bytes()]);
+                }
+            }
+            Round::AfterReplies => {
+                self.pump_stream(env);
+                self.spool_log(env);
+                self.close_failed_streams(env);
+            }
+        }
+        let log_start = Some(env.log.start());
+        let is_due = |it: &&Session| {
+            (it.is_online() && it.next >= log_start) == (round == Round::BeforeReplies)
+        };
+        self.sessions.iter().filter(is_due).map(|session| session.client).collect()
+    }
+
+    /// Whether [`Replication::begin_round`] has anything to do.
+    #[inline]
+    pub fn has_rounds(&self) -> bool {
+        !self.sessions.is_empty()
+            || self.wants_acks
+            || self.wants_turn
+            || self.snapshot.is_some()
+            || self.backlog.spool().is_some()
+    }
+
+    /// Call this after the last round of a turn. The worker of a streamed snapshot does not wake
+    /// the loop for pieces that are already queued.
+    pub fn end_rounds(&mut self, snapshots: &Snapshots) {
+        self.wants_turn |= snapshots.has_pieces() && self.stream_has_room();
+    }
+
+    /// Lets the loop run the next turn at once, because a replica can take more bytes.
+    pub fn request_turn(&mut self) {
+        self.wants_turn = true;
+    }
+
+    /// Returns the next bytes for a replica. Call [`Replication::on_sent`] if its socket takes any.
+    pub fn poll_transmit<'a>(
+        &'a mut self,
+        client: ClientId,
+        log: &'a Log,
+        now_ms: u64,
+    ) -> Result<Option<Unsent<'a>>, Ended> {
+        let session = self.sessions.iter_mut().find(|it| it.client == client).ok_or(Ended)?;
+        if !session.poll(log, self.backlog.spool(), now_ms)? {
+            return Ok(None);
+        }
+        Ok(Some(match &mut session.next {
+            Some(next) if session.output.pending() == 0 => Unsent::Log { log, next },
+            _ => Unsent::Output(&mut session.output),
+        }))
+    }
+
+    pub fn on_sent(&mut self, client: ClientId, now_ms: u64) {
+        if let Some(session) = self.session_mut(client) {
+            session.sent_ms = now_ms;
+        }
+    }
+
+    /// Ends the sessions that `ends` selects, and has their connections closed.
+    pub(super) fn close_sessions(&mut self, env: &mut Env<'_>, ends: impl FnMut(&Session) -> bool) {
+        let ended = self.end_sessions(env.now.ms(), ends);
+        env.actions.extend(ended.into_iter().map(Action::Close));
+    }
+
+    pub(super) fn end_sessions(
+        &mut self,
+        now_ms: u64,
+        mut ends: impl FnMut(&Session) -> bool,
+    ) -> Vec<ClientId> {
+        let ended = self.sessions.extract_if(.., |session| ends(session)).map(|session| {
+            log::info!("Connection with replica {} lost.", session.name());
+            self.backlog.used_ms = now_ms;
+            session.client
+        });
+        ended.collect()
+    }
+
+    /// Sends pings, closes silent replicas, and frees an unused backlog. Runs once per second
+    /// (Redis: replicationCron).
+    pub fn sessions_cron(&mut self, env: &mut Env<'_>) {
+        self.cron_runs += 1;
+        if self.sessions.is_empty() {
+            return self.close_unused_backlog(env);
+        }
+        let period_s = u64::from(env.config.repl_ping_replica_period);
+        if self.cron_runs.is_multiple_of(period_s) && self.extends_log(env) {
+            env.log.tell_replicas(&[b"PING"]);
+        }
+        for session in &mut self.sessions {
+            if matches!(session.state, State::WaitsForSnapshot | State::WaitsForFile) {
+                // An empty line shows a waiting replica that this node is alive.
+                session.output.append(b"\n");
+            }
+        }
+        let (timeout_s, now_ms) = (u64::from(env.config.repl_timeout), env.now.ms());
+        self.close_sessions(env, |session| {
+            let Some(kind) = session.timed_out_in(timeout_s, now_ms) else { return false };
+            log::warn!("Disconnecting timedout replica ({kind} sync): {}", session.name());
+            true
+        });
+    }
+
+    /// Whether this node may add commands to the log. In a failover, the log must stay as it is
+    /// until the new primary has all of it.
+    fn extends_log(&self, env: &Env<'_>) -> bool {
+        let is_committing =
+            env.cluster.as_ref().is_some_and(|it| it.role.is_committing_before_failover());
+        let is_paused = env.pause.is_for_failover() && !is_committing;
+        let leads = !self.is_replica() && env.cluster.as_ref().is_none_or(|it| it.role.leads());
+        leads && self.failover.is_none() && !is_paused
+    }
+}

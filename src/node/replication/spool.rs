@@ -1,0 +1,225 @@
+//! Temporary files that keep bytes for replicas and migrations, so that these bytes need no memory.
+//!
+//! A replica needs the log from the beginning of its snapshot, but reads the log only after it has
+//! loaded the snapshot. A replica behind a slow link falls behind, too. The log for these replicas
+//! goes to such a file.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+
+use base::alloc;
+use base::io::disk::aligned::Aligned;
+use base::io::disk::space::Space;
+use base::io::disk::{Advice, File, disk};
+use base::io::net::Waker;
+use base::io::worker::{Step, Thread, Unparker, Worker};
+use base::limits::{SPOOL_BYTES_MIN, SYNC_CHUNK_BYTES};
+use base::text::strerror;
+use bytes::Bytes;
+
+use super::Env;
+use crate::config::Config;
+
+/// After a failure of a file, no new file is created for this time.
+const RETRY_MS: u64 = 600_000;
+
+/// Creates the files, and remembers their failures.
+#[derive(Default)]
+pub(super) struct Spools {
+    retry_at_ms: u64,
+}
+
+impl Spools {
+    /// Creates a file whose first byte has the offset `start`. Returns `None` if that fails, or if
+    /// another file has failed recently.
+    pub(super) fn create(&mut self, start: u64, env: &Env<'_>) -> Option<Spool> {
+        if self.have_failed(env.now.ms()) {
+            return None;
+        }
+        let created = Spool::create(start, env.config, env.waker).inspect_err(|error| {
+            log::warn!("Can't create a temporary file for replicas: {}", strerror(error));
+            self.note_failure(env.now.ms());
+        });
+        created.ok()
+    }
+
+    /// Prevents new files for some minutes. So the next synchronization works without the disk.
+    pub(super) fn note_failure(&mut self, now_ms: u64) {
+        self.retry_at_ms = now_ms + RETRY_MS;
+    }
+
+    pub(super) fn have_failed(&self, now_ms: u64) -> bool {
+        now_ms < self.retry_at_ms
+    }
+}
+
+/// Sends bytes to a worker. Dropping this value disconnects the channel and wakes the worker.
+pub(super) struct PieceSender {
+    sender: Option<Sender<Bytes>>,
+    worker: Unparker,
+}
+
+impl PieceSender {
+    pub(super) fn new(sender: Sender<Bytes>, worker: &Unparker) -> PieceSender {
+        PieceSender { sender: Some(sender), worker: worker.clone() }
+    }
+
+    /// A worker that has failed reports that itself, so this cannot fail.
+    pub(super) fn send(&self, piece: Bytes) {
+        let _ = self.sender.as_ref().map(|sender| sender.send(piece));
+        self.worker.unpark();
+    }
+}
+
+impl Drop for PieceSender {
+    fn drop(&mut self) {
+        self.sender = None;
+        self.worker.unpark();
+    }
+}
+
+/// A file without a name. A worker appends to it, and the loop reads from it. The file is gone when
+/// it is closed, even if the process is killed.
+pub struct Spool {
+    shared: Arc<Shared>,
+    /// The offset of the first byte.
+    start: u64,
+    end: u64,
+    /// Dropped after `shared`, so that the worker closes the file. Closing a large file is slow.
+    pieces: PieceSender,
+}
+
+struct Shared {
+    file: File,
+    /// The offset up to which the file has the bytes.
+    written: AtomicU64,
+    /// The number of bytes at the start of the file that nobody reads any more.
+    released_bytes: AtomicU64,
+    has_failed: AtomicBool,
+}
+
+impl Spool {
+    /// Creates a file whose first byte has the offset `start`.
+    pub fn create(start: u64, config: &Config, waker: &Waker) -> io::Result<Spool> {
+        let file = disk().create_unnamed(&config.path(b"."))?;
+        let (written, released_bytes, has_failed) = (start.into(), 0.into(), false.into());
+        let shared = Arc::new(Shared { file, written, released_bytes, has_failed });
+        let (sender, inbox) = channel();
+        let worker = Thread::named("spool").low_priority().start(Appender {
+            shared: Arc::clone(&shared),
+            inbox,
+            waker: waker.clone(),
+            space: Space::default(),
+            end: Aligned::new(FileEnd(Arc::clone(&shared))),
+            hole_bytes: 0,
+        })?;
+        Ok(Spool { shared, start, end: start, pieces: PieceSender::new(sender, worker.unparker()) })
+    }
+
+    /// Appends bytes. They can be read as soon as [`Spool::written`] includes them.
+    pub fn push(&mut self, piece: Bytes) {
+        self.end += piece.len() as u64;
+        self.pieces.send(piece);
+    }
+
+    /// Gives up the bytes before `offset`. Otherwise the file would grow for ever while a replica
+    /// stays behind. Returns the offset of the first byte that can still be read.
+    pub(super) fn release(&self, offset: u64) -> u64 {
+        let bytes = offset.min(self.written()).saturating_sub(self.start);
+        self.start + self.shared.released_bytes.fetch_max(bytes, Ordering::Relaxed).max(bytes)
+    }
+
+    /// The offset after the last appended byte.
+    pub fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// The offset up to which the file has the bytes.
+    pub fn written(&self) -> u64 {
+        self.shared.written.load(Ordering::Acquire)
+    }
+
+    /// The number of appended bytes that are still in memory.
+    pub fn unwritten_bytes(&self) -> usize {
+        (self.end - self.written()) as usize
+    }
+
+    /// Whether a write has failed. Then the bytes after [`Spool::written`] are lost.
+    pub fn has_failed(&self) -> bool {
+        self.shared.has_failed.load(Ordering::Acquire)
+    }
+
+    /// Reads the next bytes from `offset` on.
+    pub fn read(&self, offset: u64) -> io::Result<Bytes> {
+        let length = self.written().saturating_sub(offset).min(SYNC_CHUNK_BYTES as u64);
+        if length == 0 || offset < self.start {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let mut piece = vec![0; length as usize];
+        self.shared.file.read_exact_at(&mut piece, offset - self.start)?;
+        Ok(piece.into())
+    }
+}
+
+/// Writes one piece in each step, and wakes the loop after it.
+struct Appender {
+    shared: Arc<Shared>,
+    inbox: Receiver<Bytes>,
+    waker: Waker,
+    space: Space,
+    end: Aligned<FileEnd>,
+    hole_bytes: u64,
+}
+
+struct FileEnd(Arc<Shared>);
+
+impl Write for FileEnd {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (&self.0.file).write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl Appender {
+    fn append(&mut self, piece: &[u8]) -> io::Result<()> {
+        let Shared { file, written, released_bytes, .. } = &*self.shared;
+        let released_bytes = released_bytes.load(Ordering::Relaxed);
+        if released_bytes - self.hole_bytes >= SPOOL_BYTES_MIN {
+            // On a file system without holes, the file grows until `space` stops it.
+            let _ = file.advise(Advice::PunchHole, 0..released_bytes);
+            self.hole_bytes = released_bytes;
+        }
+        self.space.claim(file, piece.len())?;
+        self.end.write_all(piece)?;
+        written.fetch_add(piece.len() as u64, Ordering::Release);
+        Ok(())
+    }
+}
+
+impl Worker for Appender {
+    type Output = ();
+
+    fn step(&mut self) -> Step<()> {
+        let piece = match self.inbox.try_recv() {
+            Ok(piece) => piece,
+            Err(TryRecvError::Empty) => return Step::Park,
+            Err(TryRecvError::Disconnected) => return Step::Done(()),
+        };
+        if !self.shared.has_failed.load(Ordering::Relaxed)
+            && let Err(error) = self.append(&piece)
+        {
+            log::warn!("Can't write a temporary file: {}", strerror(&error));
+            self.shared.has_failed.store(true, Ordering::Release);
+        }
+        // The loop must see that the memory of the piece is free.
+        drop(piece);
+        alloc::publish_thread();
+        self.waker.wake();
+        Step::Again
+    }
+}

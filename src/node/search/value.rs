@@ -1,0 +1,339 @@
+//! The value of a property in a row of results.
+
+use std::borrow::Cow;
+use std::cmp::Ordering;
+use std::sync::Arc;
+
+use base::numbers;
+use base::resp::Reply;
+
+/// The significant digits of a number in a reply, unless the number is an integer.
+const DIGITS: usize = 12;
+/// The levels of lists that [`Value::decode`] accepts.
+const DEPTH_MAX: usize = 16;
+/// The two counters of an `Arc`.
+const ARC_BYTES: usize = 16;
+
+// The first byte of the binary form.
+const MISSING: u8 = 0;
+const NULL: u8 = 1;
+const NATURAL: u8 = 2;
+const DOUBLE: u8 = 3;
+const TEXT: u8 = 4;
+const LIST: u8 = 5;
+
+/// Values have a total order: numbers, NaN, texts by their bytes, lists, null, missing. The two
+/// zeros are equal, and so are all NaNs.
+#[derive(Clone, Debug, Default)]
+pub enum Value {
+    /// The row lacks the property.
+    #[default]
+    Missing,
+    Null,
+    Number(f64),
+    Text(Arc<[u8]>),
+    List(Arc<[Value]>),
+}
+
+impl Value {
+    pub fn text(bytes: &[u8]) -> Value {
+        Value::Text(bytes.into())
+    }
+
+    /// Whether the value is neither missing nor null.
+    pub fn exists(&self) -> bool {
+        !matches!(self, Value::Missing | Value::Null)
+    }
+
+    /// Whether a filter with this result keeps its row.
+    pub fn is_true(&self) -> bool {
+        match self {
+            Value::Missing | Value::Null => false,
+            Value::Number(number) => *number != 0.0,
+            Value::Text(text) => !text.is_empty(),
+            Value::List(items) => !items.is_empty(),
+        }
+    }
+
+    /// Returns a number, or the number that a text spells. As in Redis, an empty text is 0.
+    #[inline]
+    pub fn to_number(&self) -> Option<f64> {
+        match self {
+            Value::Number(number) => Some(*number),
+            Value::Text(text) if !text.contains(&0) => numbers::strtod(text),
+            _ => None,
+        }
+    }
+
+    /// Returns a text, or a number as replies show it: all digits of a 64-bit integer, and
+    /// otherwise C's `%.12g`.
+    pub fn to_text(&self) -> Option<Cow<'_, [u8]>> {
+        match *self {
+            Value::Text(ref text) => Some(Cow::Borrowed(text)),
+            Value::Number(number) => {
+                let mut text = Vec::new();
+                let integer = number as i64;
+                if integer as f64 == number && integer != i64::MAX {
+                    text.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
+                } else {
+                    numbers::write_general_to(&mut text, number, DIGITS);
+                }
+                Some(Cow::Owned(text))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the items of a list, nothing if the value does not exist, or else the value itself.
+    pub fn items(&self) -> &[Value] {
+        match self {
+            Value::Missing | Value::Null => &[],
+            Value::List(items) => items,
+            _ => std::slice::from_ref(self),
+        }
+    }
+
+    /// The order of SORTBY. Values that do not exist come last in both directions.
+    pub fn order(&self, other: &Value, descending: bool) -> Ordering {
+        match (self.exists(), other.exists()) {
+            (true, true) if descending => other.cmp(self),
+            (true, true) => self.cmp(other),
+            (this, other) => other.cmp(&this),
+        }
+    }
+
+    /// Abbreviates the value for sorting. If two abbreviations differ, they compare like
+    /// [`Value::order`].
+    pub fn abbreviation(&self, descending: bool) -> u64 {
+        let bits = match self {
+            Value::Missing | Value::Null => return u64::MAX,
+            Value::Number(number) => ordered_bits(*number),
+            Value::Text(text) => {
+                u64::from_be_bytes(std::array::from_fn(|at| text.get(at).copied().unwrap_or(0)))
+            }
+            Value::List(_) => 0,
+        };
+        let ascending = self.type_rank() << 62 | bits >> 2;
+        if descending { !ascending } else { ascending }
+    }
+
+    fn type_rank(&self) -> u64 {
+        match self {
+            Value::Number(_) => 0,
+            Value::Text(_) => 1,
+            Value::List(_) => 2,
+            Value::Null => 3,
+            Value::Missing => 4,
+        }
+    }
+
+    /// Writes a string, an array or a null. Numbers are sent as strings, even in RESP3.
+    pub fn write(&self, reply: &mut Reply) {
+        if let Value::List(items) = self {
+            reply.array(items.len());
+            items.iter().for_each(|item| item.write(reply));
+        } else if let Some(text) = self.to_text() {
+            reply.bulk(&text);
+        } else {
+            reply.null();
+        }
+    }
+
+    /// Shared memory counts for each of its owners.
+    #[inline]
+    pub fn heap_bytes(&self) -> usize {
+        match self {
+            Value::Text(text) => ARC_BYTES + text.len(),
+            Value::List(items) => list_bytes(items),
+            _ => 0,
+        }
+    }
+
+    /// Appends the binary form: a byte for the type, and then a natural number, a big-endian
+    /// double, or a length with the bytes or items. Natural numbers and lengths are LEB128.
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Value::Missing => out.push(MISSING),
+            Value::Null => out.push(NULL),
+            Value::Number(number) if f64::from(*number as u32).to_bits() == number.to_bits() => {
+                encode_header(out, NATURAL, *number as usize);
+            }
+            Value::Number(number) => {
+                out.push(DOUBLE);
+                out.extend_from_slice(&number.to_be_bytes());
+            }
+            Value::Text(text) => {
+                encode_header(out, TEXT, text.len());
+                out.extend_from_slice(text);
+            }
+            Value::List(items) => {
+                encode_header(out, LIST, items.len());
+                items.iter().for_each(|item| item.encode(out));
+            }
+        }
+    }
+
+    /// Like [`Value::encode`], but equal numbers get equal bytes, and a missing value becomes null.
+    pub fn encode_canonical(&self, out: &mut Vec<u8>) {
+        match self {
+            Value::Missing => Value::Null.encode(out),
+            Value::Number(number) => Value::Number(canonical(*number)).encode(out),
+            _ => self.encode(out),
+        }
+    }
+
+    /// Takes one value from the front of `input`. Returns `None` for malformed bytes.
+    pub fn decode(input: &mut &[u8]) -> Option<Value> {
+        decode_within(input, DEPTH_MAX)
+    }
+}
+
+impl From<bool> for Value {
+    fn from(truth: bool) -> Value {
+        Value::Number(truth.into())
+    }
+}
+
+impl Ord for Value {
+    fn cmp(&self, other: &Value) -> Ordering {
+        match (self, other) {
+            (Value::Number(a), Value::Number(b)) => {
+                a.partial_cmp(b).unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
+            }
+            (Value::Text(a), Value::Text(b)) => a.cmp(b),
+            (Value::List(a), Value::List(b)) => a.cmp(b),
+            _ => self.type_rank().cmp(&other.type_rank()),
+        }
+    }
+}
+
+impl PartialOrd for Value {
+    fn partial_cmp(&self, other: &Value) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Value {
+    fn eq(&self, other: &Value) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Value {}
+
+fn list_bytes(items: &[Value]) -> usize {
+    ARC_BYTES + size_of_val(items) + items.iter().map(Value::heap_bytes).sum::<usize>()
+}
+
+/// Removes the sign of a zero, and the sign and payload of a NaN.
+fn canonical(number: f64) -> f64 {
+    if number.is_nan() { f64::NAN.abs() } else { number + 0.0 }
+}
+
+fn ordered_bits(number: f64) -> u64 {
+    let bits = canonical(number).to_bits();
+    if number < 0.0 { !bits } else { bits | 1 << 63 }
+}
+
+fn encode_header(out: &mut Vec<u8>, kind: u8, mut natural: usize) {
+    out.push(kind);
+    while natural >= 0x80 {
+        out.push(natural as u8 | 0x80);
+        natural >>= 7;
+    }
+    out.push(natural as u8);
+}
+
+fn decode_natural(input: &mut &[u8]) -> Option<usize> {
+    let mut natural = 0;
+    for shift in (0..usize::BITS).step_by(7) {
+        let byte = *input.split_off_first()?;
+        natural |= usize::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Some(natural);
+        }
+    }
+    None
+}
+
+fn decode_within(input: &mut &[u8], depth: usize) -> Option<Value> {
+    Some(match *input.split_off_first()? {
+        MISSING => Value::Missing,
+        NULL => Value::Null,
+        NATURAL => Value::Number(decode_natural(input)? as f64),
+        DOUBLE => Value::Number(f64::from_be_bytes(input.split_off(..8)?.try_into().ok()?)),
+        TEXT => {
+            let len = decode_natural(input)?;
+            Value::text(input.split_off(..len)?)
+        }
+        LIST if depth > 0 => {
+            let mut items = Vec::new();
+            for _ in 0..decode_natural(input)? {
+                items.push(decode_within(input, depth - 1)?);
+            }
+            Value::List(items.into())
+        }
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::collection::vec;
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn values() -> impl Strategy<Value = Value> {
+        let scalar = prop_oneof![
+            Just(Value::Missing),
+            Just(Value::Null),
+            proptest::num::f64::ANY.prop_map(Value::Number),
+            (-2..300i32).prop_map(|n| Value::Number(n.into())),
+            vec(0..2u8, 0..12).prop_map(|text| Value::text(&text)),
+        ];
+        prop_oneof![5 => scalar.clone(), 1 => vec(scalar, 0..3).prop_map(|v| Value::List(v.into()))]
+    }
+
+    #[test]
+    fn numbers_have_twelve_digits_unless_they_are_integers() {
+        for (number, text) in [
+            (13f64.sqrt(), "3.60555127546"),
+            (6373878785249699840.0, "6373878785249699840"),
+            (9223372036854775808.0, "9.22337203685e+18"),
+            (-2.384185791015625e-7, "-2.38418579102e-07"),
+            (-0.0, "0"),
+            (f64::NEG_INFINITY, "-inf"),
+        ] {
+            assert_eq!(Value::Number(number).to_text().unwrap(), text.as_bytes());
+        }
+    }
+
+    #[test]
+    fn forged_depths_and_lengths_are_refused() {
+        assert_eq!(Value::decode(&mut &[LIST, 1].repeat(100_000)[..]), None);
+        for kind in [TEXT, LIST] {
+            let mut bytes = Vec::new();
+            encode_header(&mut bytes, kind, usize::MAX);
+            assert_eq!(Value::decode(&mut &bytes[..]), None);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn the_binary_form_loses_nothing(value in values()) {
+            let mut bytes = Vec::new();
+            value.encode(&mut bytes);
+            let decoded = Value::decode(&mut &bytes[..]).unwrap();
+            prop_assert_eq!(format!("{decoded:?}"), format!("{value:?}"));
+            prop_assert_eq!(Value::decode(&mut &bytes[..bytes.len() - 1]), None);
+        }
+
+        #[test]
+        fn abbreviations_follow_the_order(mut all in vec(values(), 0..20), descending: bool) {
+            all.sort_by(|a, b| a.order(b, descending));
+            prop_assert!(all.is_sorted_by_key(|value| value.abbreviation(descending)));
+            prop_assert!(all.is_sorted_by_key(|value| !value.exists()));
+        }
+    }
+}

@@ -1,0 +1,583 @@
+//! Puts the items of a snapshot into the keyspace. A load runs in slices, so that clients get
+//! replies in the meantime (mostly the error LOADING).
+
+use std::fmt;
+use std::io::{ErrorKind, Read};
+use std::time::Duration;
+
+use base::io::budget::Slice;
+use base::io::clock;
+use base::limits::LOAD_SLICE_US;
+use base::numbers::parse_i64;
+use base::redact;
+use base::text::repr;
+use storage::keyspace::{ExpireMode, Free};
+use storage::keyspace::{Keyspace, Sharding};
+use storage::log::{Position, ReplicationId};
+use storage::rdb::reader::{Checksum, Damage, Entry, Item, Reader};
+use storage::rdb::reason::{packed_encodings, reason};
+use storage::rdb::writer::sharding_in;
+use storage::rdb::{ReadLimits, Unsupported, module_name};
+
+use super::{Env, Figures, Load, Origin, Snapshots};
+use crate::config::SanitizeDumpPayload;
+
+/// The number of keys that are loaded between two readings of the clock.
+const KEYS_PER_CHECK: u64 = 64;
+/// A table reserves space for at most one key per `EXPECTED_BYTES_PER_KEY` bytes of the file. So a
+/// file with a wrong number of keys cannot reserve much memory.
+const EXPECTED_BYTES_PER_KEY: u64 = 12;
+/// At most this many empty keys are logged. All empty keys are counted.
+const EMPTY_KEYS_LOGGED: u64 = 10;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LoadProgress {
+    /// On the clock for timers.
+    pub started_s: u64,
+    /// 0 if the size is unknown.
+    pub total_bytes: u64,
+    pub loaded_bytes: u64,
+    /// The memory of the node that wrote the snapshot, in bytes. 0 if unknown.
+    pub file_used_memory: u64,
+    pub keys_loaded: u64,
+    /// The keys that were skipped because they had expired.
+    pub keys_expired: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LoadOptions {
+    pub limits: ReadLimits,
+    pub verifies_checksum: bool,
+    /// Whether expired keys are loaded, too. A replica waits until its primary deletes them. In an
+    /// append-only file, later commands may change them.
+    pub keeps_expired: bool,
+    /// Whether existing keys and libraries are replaced. Otherwise they are an error.
+    pub replaces: bool,
+    /// Whether the source may fail with `WouldBlock` because more bytes are still to arrive.
+    pub arrives: bool,
+}
+
+#[derive(Debug)]
+pub enum LoadError {
+    /// The snapshot is damaged or cannot be read.
+    Damage(Damage),
+    /// The snapshot has keys beyond the `databases` of this node.
+    Database {
+        databases: usize,
+    },
+    /// This database is unsharded in the snapshot, and sharded on this node.
+    Unsharded(usize),
+    /// A function library cannot be loaded, for this reason.
+    Function(String),
+    /// The same for the definition of an index.
+    Index(String),
+    /// The snapshot has data that must not be skipped (`skip-unsupported-keys`).
+    Unsupported(Unsupported),
+    Duplicate {
+        key: Vec<u8>,
+        db: usize,
+    },
+}
+
+impl fmt::Display for LoadError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            LoadError::Damage(damage) => write!(f, "{damage}"),
+            LoadError::Database { databases } => write!(
+                f,
+                "Data file was created with a Redis server configured to handle more than \
+                 {databases} databases. Check databases and cluster-databases"
+            ),
+            LoadError::Unsharded(db) => write!(
+                f,
+                "Database {db} is unsharded in the data file, so cluster-databases must not be \
+                 above {db}"
+            ),
+            LoadError::Function(words) => write!(f, "Failed creating the library: {words}"),
+            LoadError::Index(words) => write!(f, "Failed creating an index: {words}"),
+            LoadError::Unsupported(found) => f.write_str(&found.refusal()),
+            LoadError::Duplicate { key, db } => {
+                let key = repr(redact::for_log(&key[..key.len().min(128)]));
+                let key = String::from_utf8_lossy(&key);
+                write!(f, "RDB has duplicated key {key} in DB {db}")
+            }
+        }
+    }
+}
+
+impl std::error::Error for LoadError {}
+
+/// The result of a slice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Loaded {
+    Part,
+    /// The next bytes have not arrived yet.
+    Starved,
+    All,
+}
+
+impl Snapshots {
+    /// Whether most commands get the error LOADING.
+    #[inline]
+    pub fn is_loading(&self) -> bool {
+        matches!(self.load, Load::Blocking | Load::RdbFile(_))
+    }
+
+    /// Whether a load runs while clients read the old data (INFO: `async_loading`).
+    pub fn is_loading_async(&self) -> bool {
+        matches!(self.load, Load::Async)
+    }
+
+    /// The progress of a running load of either kind.
+    pub fn load_progress(&self) -> Option<&LoadProgress> {
+        (!matches!(self.load, Load::Idle)).then_some(&self.figures.load)
+    }
+
+    /// Begins a load, which may consist of several snapshots and commands. No key expires from now
+    /// on, until the caller sets another mode.
+    pub fn begin_load(&mut self, total_bytes: u64, is_async: bool, env: &mut Env<'_>) {
+        env.keyspace.set_expire_mode(ExpireMode::Ignore);
+        self.load = if is_async { Load::Async } else { Load::Blocking };
+        let started_s = env.now.seconds();
+        self.figures.load = LoadProgress { started_s, total_bytes, ..LoadProgress::default() };
+    }
+
+    /// Loads one slice, which is limited in time and in bytes.
+    pub fn load(
+        &mut self,
+        loader: &mut Loader<impl Read>,
+        env: &mut Env<'_>,
+    ) -> Result<Loaded, LoadError> {
+        loader.step(&mut self.figures, env)
+    }
+
+    /// Corrects the progress of a load that has more than one snapshot.
+    pub fn set_loaded_bytes(&mut self, bytes: u64) {
+        self.figures.load.loaded_bytes = bytes;
+    }
+
+    /// Ends a load, whether it is complete or not.
+    pub fn end_load(&mut self) {
+        self.load = Load::Idle;
+    }
+}
+
+/// A snapshot that [`Snapshots::load`] reads.
+pub struct Loader<R> {
+    reader: Reader<R>,
+    options: LoadOptions,
+    db: usize,
+    /// The number of keys so far, including expired keys.
+    keys: u64,
+    /// The number of empty keys, for example lists without elements.
+    empty_keys: u64,
+    /// The databases and names of skipped keys that the caller has not taken yet.
+    expired: Vec<(usize, Box<[u8]>)>,
+    origin_id: Option<ReplicationId>,
+    origin_offset: Option<u64>,
+    origin_db: usize,
+    sharding: Sharding,
+    shard_entries: Vec<Box<[u8]>>,
+}
+
+/// Refuses a database that this node lacks, or whose keys would get other slots than in the file.
+pub(super) fn check_db(db: u64, file: Sharding, keyspace: &Keyspace) -> Result<usize, LoadError> {
+    match usize::try_from(db).unwrap_or(usize::MAX) {
+        db if keyspace.can_hold(db, file) => Ok(db),
+        db if db < keyspace.ordinary_databases() => Err(LoadError::Unsharded(db)),
+        _ => Err(LoadError::Database { databases: keyspace.ordinary_databases() }),
+    }
+}
+
+impl<R: Read> Loader<R> {
+    /// Reads the header, which must have arrived.
+    pub fn open(source: R, options: LoadOptions) -> Result<Self, LoadError> {
+        let reader = Reader::new(source, options.verifies_checksum, options.limits);
+        Ok(Loader {
+            reader: reader.map_err(LoadError::Damage)?,
+            options,
+            db: 0,
+            keys: 0,
+            empty_keys: 0,
+            expired: Vec::new(),
+            origin_id: None,
+            origin_offset: None,
+            origin_db: 0,
+            sharding: Sharding::default(),
+            shard_entries: Vec::new(),
+        })
+    }
+
+    /// Returns Redis's log message for a corrupt file, which contains the position of the error.
+    /// Returns `None` for other errors.
+    pub fn describe(&self, error: &LoadError) -> Option<String> {
+        let LoadError::Damage(Damage::Corrupt(corrupt)) = error else { return None };
+        let position = self.reader.position();
+        let words = reason(*corrupt, position.type_byte);
+        Some(format!("Internal error in RDB reading offset {} -> {words}", position.offset))
+    }
+
+    pub fn source(&mut self) -> &mut R {
+        self.reader.source()
+    }
+
+    /// The number of bytes that were read from the source, but not loaded. After
+    /// [`Loaded::Starved`], wait until the unloaded input has doubled or is complete. Then load
+    /// again. Otherwise, a long value would be parsed again for each small piece.
+    pub fn kept_bytes(&self) -> usize {
+        self.reader.kept_bytes()
+    }
+
+    pub fn bytes_read(&self) -> u64 {
+        self.reader.bytes_read()
+    }
+
+    /// The database that the log has selected at the position of the snapshot.
+    pub fn selected_db(&self) -> usize {
+        self.origin_db
+    }
+
+    /// Returns the position of the snapshot once, as soon as it is known.
+    pub(super) fn take_origin(&mut self) -> Option<Origin> {
+        let position = Position { id: self.origin_id.clone()?, offset: self.origin_offset.take()? };
+        Some((position, self.origin_db))
+    }
+
+    /// Returns the entries for the cluster that were read since the last call.
+    pub fn take_shard_entries(&mut self) -> Vec<Box<[u8]>> {
+        std::mem::take(&mut self.shard_entries)
+    }
+
+    pub(super) fn take_expired(&mut self) -> Vec<(usize, Box<[u8]>)> {
+        std::mem::take(&mut self.expired)
+    }
+
+    pub(super) fn step(
+        &mut self,
+        figures: &mut Figures,
+        env: &mut Env<'_>,
+    ) -> Result<Loaded, LoadError> {
+        let slice = Slice::begin(LOAD_SLICE_US);
+        let end = self.bytes_read() + env.config.loading_process_events_interval_bytes;
+        loop {
+            let loaded = self.load_item(figures, env)?;
+            let checks = self.keys.is_multiple_of(KEYS_PER_CHECK) || env.config.key_load_delay != 0;
+            if loaded != Loaded::Part || self.bytes_read() >= end || checks && slice.is_over() {
+                figures.load.loaded_bytes = self.bytes_read();
+                return Ok(loaded);
+            }
+        }
+    }
+
+    fn load_item(&mut self, figures: &mut Figures, env: &mut Env<'_>) -> Result<Loaded, LoadError> {
+        let LoadOptions { keeps_expired, replaces, arrives, .. } = self.options;
+        if arrives {
+            self.reader.begin_item();
+        }
+        let item = self.reader.next_item();
+        if let Ok(item @ (Item::Aux { .. } | Item::Function(_))) = &item {
+            load_keyless(item, replaces, env)?;
+        }
+        match item {
+            Ok(Item::Key(entry)) => {
+                self.keys += 1;
+                if !keeps_expired && entry.expire_at.is_some_and(|at| at < env.now.unix_ms() as i64)
+                {
+                    figures.load.keys_expired += 1;
+                    self.expired.push((self.db, entry.key.into()));
+                } else {
+                    load_key(self.db, entry, replaces, figures, env)?;
+                }
+                delay(env.config.key_load_delay, self.keys);
+            }
+            Ok(Item::Database(db)) => self.db = check_db(db, self.sharding, env.keyspace)?,
+            Ok(Item::Aux { name, value }) => {
+                self.sharding = sharding_in(name, value).unwrap_or(self.sharding);
+                let number = || parse_i64(value).and_then(|number| u64::try_from(number).ok());
+                match name {
+                    b"repl-id" => self.origin_id = ReplicationId::parse(value),
+                    b"shard-entry" => self.shard_entries.push(value.into()),
+                    b"repl-offset" => self.origin_offset = number(),
+                    b"repl-stream-db" => self.origin_db = number().unwrap_or(0) as usize,
+                    _ => note_fact(name, value, &mut figures.load, env.now.unix_s()),
+                }
+            }
+            Ok(Item::Function(_)) => {}
+            Ok(Item::EmptyKey(key)) => {
+                self.empty_keys += 1;
+                if self.empty_keys <= EMPTY_KEYS_LOGGED {
+                    let key = redact::text_for_log(key);
+                    log::info!("rdbLoadObject skipping empty key: {key}");
+                }
+            }
+            Ok(Item::Hint { keys, expires }) => {
+                let keys = keys.min(figures.load.total_bytes / EXPECTED_BYTES_PER_KEY);
+                env.keyspace.expect_keys(self.db, keys as usize, expires.min(keys) as usize);
+            }
+            Ok(Item::ForeignIndexes(names)) => log_lost_indexes(&names),
+            Ok(Item::ModuleAux { id, .. }) => {
+                skip(Unsupported::ModuleData(module_name(id)), figures, env)?;
+            }
+            Ok(Item::UnsupportedKey { key, type_name, .. }) => {
+                self.keys += 1;
+                skip(Unsupported::key(self.db as u64, key, type_name), figures, env)?;
+            }
+            Ok(Item::End(checksum)) => {
+                log_end(checksum, &figures.load, self.empty_keys);
+                return Ok(Loaded::All);
+            }
+            Err(damage) => {
+                let damage = self.reader.cause(damage);
+                if !(arrives && lacks_bytes(&damage)) {
+                    return Err(LoadError::Damage(damage));
+                }
+                self.reader.rewind();
+                return Ok(Loaded::Starved);
+            }
+        }
+        Ok(Loaded::Part)
+    }
+}
+
+fn load_keyless(item: &Item<'_>, replaces: bool, env: &mut Env<'_>) -> Result<(), LoadError> {
+    env.keyless().into_iter().try_for_each(|data| data.load(item, replaces))?;
+    let databases = env.keyspace.databases();
+    match env.indexes.catalog().last_db() {
+        Some(db) if db >= databases => Err(LoadError::Database { databases }),
+        _ => Ok(()),
+    }
+}
+
+fn skip(found: Unsupported, figures: &mut Figures, env: &Env<'_>) -> Result<(), LoadError> {
+    figures.skipped.skip(found, env.config).map_err(LoadError::Unsupported)
+}
+
+fn log_lost_indexes(names: &[String]) {
+    for name in names {
+        log::warn!("The search index {name} is not loaded. Make it again with FT.CREATE");
+    }
+}
+
+fn lacks_bytes(damage: &Damage) -> bool {
+    matches!(damage, Damage::Io(error) if error.kind() == ErrorKind::WouldBlock)
+}
+
+/// Returns the number of keys that a snapshot announces for its first database. Returns `None` if
+/// more bytes must arrive. Returns `u64::MAX` if the snapshot does not announce the number. Fails
+/// if the beginning of the snapshot cannot be loaded.
+pub fn announced_keys(
+    source: &mut dyn Read,
+    options: LoadOptions,
+) -> Result<Option<u64>, LoadError> {
+    let failed =
+        |damage| if lacks_bytes(&damage) { Ok(None) } else { Err(LoadError::Damage(damage)) };
+    let limits = ReadLimits { repeats: true, ..options.limits };
+    let mut reader = match Reader::new(source, false, limits) {
+        Ok(reader) => reader,
+        Err(damage) => return failed(damage),
+    };
+    loop {
+        match reader.next_item() {
+            Ok(
+                Item::Aux { .. }
+                | Item::ModuleAux { .. }
+                | Item::ForeignIndexes(_)
+                | Item::Function(_)
+                | Item::Database(_),
+            ) => {}
+            Ok(Item::Hint { keys, .. }) => return Ok(Some(keys)),
+            Ok(Item::End(_)) => return Ok(Some(0)),
+            Ok(_) => return Ok(Some(u64::MAX)),
+            Err(damage) => return failed(reader.cause(damage)),
+        }
+    }
+}
+
+fn load_key(
+    db: usize,
+    entry: Entry<'_>,
+    replaces: bool,
+    figures: &mut Figures,
+    Env { config, keyspace, .. }: &mut Env<'_>,
+) -> Result<(), LoadError> {
+    if config.sanitize_dump_payload == SanitizeDumpPayload::Yes {
+        figures.sanitizations += packed_encodings(&entry.value, entry.type_byte);
+    }
+    let key = keyspace.key(entry.key);
+    if replaces {
+        keyspace.remove(db, &key, Free::Now);
+    }
+    let lru = keyspace.lru_of(entry.idle_seconds, entry.frequency);
+    if !keyspace.load(db, &key, entry.value, entry.expire_at, lru) {
+        return Err(LoadError::Duplicate { key: entry.key.to_vec(), db });
+    }
+    figures.load.keys_loaded += 1;
+    Ok(())
+}
+
+/// Implements key-load-delay. A positive value is the delay per key in microseconds. A value of -n
+/// means one microsecond per n keys.
+fn delay(us: i32, keys: u64) {
+    if us > 0 {
+        clock::sleep(Duration::from_micros(us.unsigned_abs().into()));
+    } else if us < 0 && keys.is_multiple_of(us.unsigned_abs().into()) {
+        clock::sleep(Duration::from_micros(1));
+    }
+}
+
+fn note_fact(name: &[u8], value: &[u8], progress: &mut LoadProgress, now_s: u64) {
+    let text = String::from_utf8_lossy(&value[..value.len().min(256)]);
+    let number = || text.parse::<i64>().unwrap_or(0);
+    if name.starts_with(b"%") {
+        log::info!("RDB '{}': {text}", String::from_utf8_lossy(&name[..name.len().min(256)]));
+        return;
+    }
+    match name.to_ascii_lowercase().as_slice() {
+        b"redis-ver" => log::info!("Loading RDB produced by version {text}"),
+        b"valkey-ver" => log::info!("Loading RDB produced by Valkey version {text}"),
+        b"ctime" => {
+            let age_s = (now_s as i64).saturating_sub(number()).max(0);
+            log::info!("RDB age {age_s} seconds");
+        }
+        b"used-mem" => {
+            let bytes = number();
+            log::info!("RDB memory usage when created {:.2} Mb", bytes as f64 / (1 << 20) as f64);
+            progress.file_used_memory = u64::try_from(bytes).unwrap_or(0);
+        }
+        b"aof-preamble" if number() != 0 => log::info!("RDB has an AOF tail"),
+        b"aof-base" if number() != 0 => log::info!("RDB is base AOF"),
+        _ => {}
+    }
+}
+
+fn log_end(checksum: Checksum, progress: &LoadProgress, empty: u64) {
+    if checksum == Checksum::Disabled {
+        log::info!("RDB file was saved with checksum disabled: no check performed.");
+    }
+    let LoadProgress { keys_loaded, keys_expired, .. } = progress;
+    let skipped = if empty > 0 { format!(", empty keys skipped: {empty}") } else { String::new() };
+    log::info!(
+        "Done loading RDB, keys loaded: {keys_loaded}, keys expired: {keys_expired}{skipped}."
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::keyspace::AccessMode;
+
+    use super::super::tests::Bench;
+    use super::*;
+    use crate::config::Config;
+
+    const PLAIN: &[u8] = include_bytes!("../../../tests/data/rdb/strings-7.2.rdb");
+    const LFU: &[u8] = include_bytes!("../../../tests/data/rdb/strings-7.2-lfu.rdb");
+    const LRU: &[u8] = include_bytes!("../../../tests/data/rdb/strings-7.2-lru.rdb");
+
+    const NOW_MS: u64 = 1_700_000_000_000;
+
+    fn open<'a>(bench: &mut Bench, file: &'a [u8], replaces: bool) -> Loader<&'a [u8]> {
+        let (limits, verifies_checksum) = (ReadLimits::DEFAULT, true);
+        let (keeps_expired, arrives) = (false, false);
+        let options = LoadOptions { limits, verifies_checksum, keeps_expired, replaces, arrives };
+        let (snapshots, mut env) = bench.split();
+        snapshots.begin_load(file.len() as u64, false, &mut env);
+        Loader::open(file, options).unwrap()
+    }
+
+    /// Returns the number of slices.
+    fn finish(bench: &mut Bench, loader: &mut Loader<&[u8]>) -> Result<usize, LoadError> {
+        let (snapshots, mut env) = bench.split();
+        let mut slices = 1;
+        while snapshots.load(loader, &mut env)? == Loaded::Part {
+            slices += 1;
+            let progress = snapshots.load_progress().unwrap();
+            assert!(snapshots.is_loading() && progress.loaded_bytes == loader.bytes_read());
+        }
+        snapshots.end_load();
+        Ok(slices)
+    }
+
+    fn load(bench: &mut Bench, file: &[u8]) -> Result<usize, LoadError> {
+        let mut loader = open(bench, file, false);
+        finish(bench, &mut loader)
+    }
+
+    #[test]
+    fn all_keys_of_a_file_are_loaded() {
+        let mut bench = Bench::new(Config::default(), NOW_MS);
+        load(&mut bench, PLAIN).unwrap();
+        assert_eq!((bench.keyspace.dbsize(0), bench.keyspace.dbsize(7)), (12, 1));
+        assert_eq!(bench.keyspace.expires_len(0), 1);
+        assert_eq!(bench.keyspace.dirty, 0);
+        assert_eq!(bench.snapshots.figures().load.keys_loaded, 13);
+        assert_eq!(bench.scripts.figures().libraries, 1);
+        let key = bench.keyspace.key(b"expiring");
+        let found = bench.keyspace.peek(0, &key).and_then(|record| record.expire_at());
+        assert_eq!(found, Some(4_102_444_800_000));
+    }
+
+    #[test]
+    fn expired_keys_are_skipped() {
+        let mut bench = Bench::new(Config::default(), 4_102_444_800_001);
+        let mut loader = open(&mut bench, PLAIN, false);
+        finish(&mut bench, &mut loader).unwrap();
+        assert_eq!(bench.keyspace.dbsize(0), 11);
+        let progress = bench.snapshots.figures().load;
+        assert_eq!((progress.keys_loaded, progress.keys_expired), (12, 1));
+        assert_eq!(loader.take_expired(), [(0, b"expiring"[..].into())]);
+    }
+
+    #[test]
+    fn access_data_is_loaded_if_it_fits_the_policy() {
+        let mut counting = Bench::new(Config::default(), NOW_MS);
+        counting.keyspace.set_access_mode(AccessMode::Lfu { log_factor: 10, decay_minutes: 1 });
+        load(&mut counting, LFU).unwrap();
+        let frequency = |bench: &Bench, key: &[u8]| {
+            let key = bench.keyspace.key(key);
+            bench.keyspace.peek(0, &key).map(|record| bench.keyspace.frequency(record))
+        };
+        assert!(frequency(&counting, b"plain") > Some(5));
+        assert_eq!(frequency(&counting, b"empty"), Some(5));
+        let mut timing = Bench::new(Config::default(), NOW_MS);
+        load(&mut timing, LRU).unwrap();
+        let key = timing.keyspace.key(b"plain");
+        let record = timing.keyspace.peek(0, &key).unwrap();
+        assert!(timing.keyspace.idle_ms(record) < 60_000);
+    }
+
+    #[test]
+    fn the_size_of_a_part_is_limited() {
+        let mut file = b"REDIS0004".to_vec();
+        for number in 10..90 {
+            file.extend_from_slice(format!("\0\x02{number}\x28{number:040}").as_bytes());
+        }
+        file.push(0xff);
+        let config = Config::default().set("loading-process-events-interval-bytes", "1024");
+        let mut bench = Bench::new(config.unwrap(), NOW_MS);
+        let slices = load(&mut bench, &file).unwrap();
+        assert!((3..=4).contains(&slices), "{slices}");
+        assert_eq!(bench.keyspace.dbsize(0), 80);
+    }
+
+    #[test]
+    fn invalid_files_are_refused() {
+        let words = |config: &str, file: &[u8]| {
+            let config = Config::default().set("databases", config).unwrap();
+            let mut bench = Bench::new(config, NOW_MS);
+            load(&mut bench, file).expect_err("refused").to_string()
+        };
+        let many = "Data file was created with a Redis server configured to handle more than 7 \
+                    databases. Check databases and cluster-databases";
+        assert_eq!(words("7", PLAIN), many);
+        let twice = b"REDIS0004\0\x01k\x01v\0\x01k\x01w\xff";
+        assert_eq!(words("16", twice), "RDB has duplicated key \"k\" in DB 0");
+        assert_eq!(words("16", b"REDIS0004\0\x01k\x01"), "Unexpected EOF reading RDB file");
+        // The same key name in two databases is not a duplicate.
+        let mut bench = Bench::new(Config::default(), NOW_MS);
+        load(&mut bench, b"REDIS0004\0\x01k\x01v\xfe\x01\0\x01k\x01w\xff").unwrap();
+        // A duplicate is allowed if existing keys are replaced.
+        let mut loader = open(&mut bench, twice, true);
+        finish(&mut bench, &mut loader).unwrap();
+        assert_eq!(bench.keyspace.dbsize(0), 1);
+    }
+}

@@ -1,0 +1,136 @@
+//! Loads the node's RDB file: in slices at the start, or at once for DEBUG RELOAD. A damaged file
+//! ends a node that starts. Bytes that were not loaded are copied before a save can replace them.
+
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use base::io::clock::Stopwatch;
+use base::io::disk::{File, disk, lost};
+use base::text::strerror;
+use storage::rdb::check;
+
+use super::{Env, Load, LoadError, LoadOptions, Loaded, Loader, Origin, Snapshots};
+
+/// The load at the start.
+pub(super) struct FileLoad {
+    loader: Loader<File>,
+    path: PathBuf,
+    watch: Stopwatch,
+}
+
+/// What a slice of the RDB file has found. The caller handles the fields in this order.
+pub struct FileSlice {
+    /// The position at which the node can continue its history.
+    pub origin: Option<Origin>,
+    pub shard_entries: Vec<Box<[u8]>>,
+    /// The databases and names of keys that were skipped. Replicas may still have them.
+    pub expired: Vec<(usize, Box<[u8]>)>,
+    pub is_last: bool,
+}
+
+impl Snapshots {
+    /// Begins to load the RDB file at the start. Returns false if there is none. An error is fatal.
+    pub fn open_rdb_file(&mut self, options: LoadOptions, mut env: Env<'_>) -> io::Result<bool> {
+        if !env.config.startup.keeps_snapshots {
+            return Ok(false);
+        }
+        let path = env.config.path(&env.config.dbfilename);
+        let file = match File::open(&path) {
+            Ok(file) => file,
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+            Err(error) => {
+                let (shown, words) = (path.display(), strerror(&error));
+                log::warn!("Fatal error: can't open the RDB file {shown} for reading: {words}");
+                return Err(fatal(&path, error.kind(), &words));
+            }
+        };
+        let bytes = file.bytes_now().unwrap_or(0);
+        let loader = Loader::open(file, options).map_err(|error| refused(&path, 0, &error))?;
+        self.begin_load(bytes, false, &mut env);
+        self.load = Load::RdbFile(Box::new(FileLoad { loader, path, watch: Stopwatch::start() }));
+        Ok(true)
+    }
+
+    /// Whether the load of [`Snapshots::open_rdb_file`] runs.
+    #[inline]
+    pub fn is_loading_rdb_file(&self) -> bool {
+        matches!(self.load, Load::RdbFile(_))
+    }
+
+    /// Loads the next slice of the RDB file. An error is fatal.
+    pub fn load_rdb_file(&mut self, mut env: Env<'_>) -> io::Result<FileSlice> {
+        let Load::RdbFile(load) = &mut self.load else { unreachable!("the RDB file is open") };
+        let FileLoad { loader, path, watch } = &mut **load;
+        let loaded = loader.step(&mut self.figures, &mut env).map_err(|error| {
+            if let Some(words) = loader.describe(&error) {
+                log::warn!("{words}");
+                log_check(path, env.now.unix_ms());
+            }
+            refused(path, loader.bytes_read(), &error)
+        })?;
+        let is_last = loaded == Loaded::All;
+        if is_last {
+            keep_unread_end(path, loader.bytes_read())?;
+            log::info!("DB loaded from disk: {:.3} seconds", watch.elapsed_us() as f64 / 1e6);
+        }
+        let (origin, shard_entries) = (loader.take_origin(), loader.take_shard_entries());
+        Ok(FileSlice { origin, shard_entries, expired: loader.take_expired(), is_last })
+    }
+
+    /// DEBUG RELOAD: loads the whole RDB file. The caller ends the load, also after an error.
+    pub fn reload(&mut self, options: LoadOptions, mut env: Env<'_>) -> io::Result<FileSlice> {
+        let path = env.config.path(&env.config.dbfilename);
+        let file = File::open(&path)?;
+        let bytes = file.bytes_now().unwrap_or(0);
+        self.begin_load(bytes, false, &mut env);
+        let expired = Loader::open(file, options).and_then(|mut loader| {
+            while self.load(&mut loader, &mut env)? != Loaded::All {}
+            Ok(loader.take_expired())
+        });
+        let expired = expired.or_else(|error| {
+            // The node continues with a part of the keys. Its next save replaces the file.
+            let copy = lost::copy_end(&path, 0)?;
+            log::warn!("The file is copied to {}", copy.display());
+            Err(refused(&path, bytes, &error))
+        })?;
+        log::info!("DB reloaded by DEBUG RELOAD");
+        Ok(FileSlice { origin: None, shard_entries: Vec::new(), expired, is_last: true })
+    }
+}
+
+/// Copies the bytes after the end of a snapshot, because the next save replaces the file. An
+/// append-only file under the name of a snapshot has such bytes.
+fn keep_unread_end(path: &Path, end: u64) -> io::Result<()> {
+    if disk().metadata(path).is_ok_and(|metadata| metadata.bytes > end) {
+        let copy = lost::copy_end(path, end).map_err(|error| {
+            let words = strerror(&error);
+            fatal(path, error.kind(), &format!("Can't copy the bytes after byte {end}: {words}"))
+        })?;
+        log::warn!("The bytes after the end of the snapshot are copied to {}", copy.display());
+    }
+    Ok(())
+}
+
+/// Logs the report of `redis-check-rdb` about a file that cannot be loaded.
+fn log_check(path: &Path, now_ms: u64) {
+    let mut report = Vec::new();
+    let name = path.display().to_string();
+    // If the check itself fails, the report contains the error.
+    let _ = check::check(&name, File::open(path), now_ms as i64, &mut report);
+    for line in report.split(|&byte| byte == b'\n').filter(|line| !line.is_empty()) {
+        log::warn!("{}", String::from_utf8_lossy(line));
+    }
+    log::warn!("Terminating server after rdb file reading failure.");
+}
+
+/// The fatal error for a damaged file.
+fn refused(path: &Path, at: u64, error: &LoadError) -> io::Error {
+    log::warn!("{error}");
+    fatal(path, ErrorKind::InvalidData, &format!("{error} (at byte {at})"))
+}
+
+fn fatal(path: &Path, kind: ErrorKind, why: &str) -> io::Error {
+    let path = base::io::descriptors::absolute(path);
+    let path = path.display();
+    io::Error::new(kind, format!("Fatal error loading the DB from {path}: {why}. Exiting."))
+}

@@ -1,0 +1,138 @@
+//! A filter in a snapshot, and in the chunks of BF.SCANDUMP. The formats are those of Redis, as the
+//! tool RedisShake describes them.
+//!
+//! The first chunk is a header of little-endian numbers, and has the cursor 1. The others have the
+//! bits of all layers. Their cursor is 1 plus the offset of their end.
+
+use base::resp::Error;
+use storage::value::extension::{Extension, Field, Fields};
+
+use super::Filter;
+use super::layer::{PAGE_BYTES, Shape};
+
+/// The options of a filter.
+const EXACT_SIZE: u32 = 1;
+const WIDE_HASH: u32 = 4;
+const NO_SCALING: u32 = 8;
+
+fn options(filter: &Filter) -> u32 {
+    EXACT_SIZE | WIDE_HASH | if filter.scales { 0 } else { NO_SCALING }
+}
+
+/// Refuses the very old filters with a hash of 32 bits.
+fn without_layers(options: u32, expansion: u32) -> Option<Filter> {
+    let scales = options & NO_SCALING == 0;
+    (options & WIDE_HASH != 0).then_some(Filter { layers: Vec::new(), expansion, scales })
+}
+
+pub(super) fn save(filter: &Filter, out: &mut dyn FnMut(Field<'_>)) {
+    use Field::{Double, Pages, Unsigned};
+    let head = [
+        filter.items(),
+        filter.layers.len() as u64,
+        options(filter).into(),
+        filter.expansion.into(),
+    ];
+    head.into_iter().map(Unsigned).for_each(&mut *out);
+    for layer in &filter.layers {
+        out(Unsigned(layer.shape.capacity));
+        out(Double(layer.shape.error_rate));
+        out(Unsigned(layer.shape.hashes.into()));
+        out(Double(layer.shape.bits_per_item));
+        out(Unsigned(layer.shape.bits));
+        out(Unsigned(layer.shape.power.into()));
+        out(Pages(&Vec::from_iter(layer.read(0))));
+        out(Unsigned(layer.items));
+    }
+}
+
+pub(super) fn load(fields: &mut dyn Fields, version: u16) -> Option<Box<dyn Extension>> {
+    let (_items, layers) = (fields.unsigned()?, fields.unsigned().filter(|&count| count > 0)?);
+    let options = if version >= 2 { fields.unsigned()?.try_into().ok()? } else { 0 };
+    let expansion = if version >= 4 { fields.unsigned()?.try_into().ok()? } else { 2 };
+    let mut filter = without_layers(options, expansion)?;
+    for _ in 0..layers {
+        let (capacity, error_rate) = (fields.unsigned()?, fields.double()?);
+        let (hashes, bits_per_item) = (fields.unsigned()?.try_into().ok()?, fields.double()?);
+        let (bits, power) = (fields.unsigned()?, fields.unsigned()?.try_into().ok()?);
+        let content = fields.string()?;
+        let bytes = content.len() as u64;
+        let shape = Shape { capacity, error_rate, bits_per_item, hashes, bits, power, bytes };
+        let layer = filter.push(shape)?;
+        layer.write(0, content);
+        layer.items = fields.unsigned()?;
+    }
+    Some(Box::new(filter))
+}
+
+/// Returns the chunk after the one with `cursor`, and its own cursor. `None` at the end.
+pub(super) fn chunk(filter: &Filter, cursor: u64, bytes_max: usize) -> Option<(u64, Vec<u8>)> {
+    let Some(offset) = cursor.checked_sub(1) else { return Some((1, header(filter))) };
+    let (layer, offset) = locate(filter, offset)?;
+    let pages = filter.layers[layer].read(offset).take(bytes_max.div_ceil(PAGE_BYTES));
+    let bytes = Vec::from_iter(pages).concat();
+    Some((cursor + bytes.len() as u64, bytes))
+}
+
+/// Writes a chunk of bits.
+pub(super) fn put_chunk(filter: &mut Filter, cursor: u64, bytes: &[u8]) -> Result<(), Error> {
+    let offset = cursor.checked_sub(1 + bytes.len() as u64).ok_or_else(bad_data)?;
+    let (layer, offset) =
+        locate(filter, offset).ok_or_else(|| Error::err("invalid offset - no link found"))?;
+    let layer = &mut filter.layers[layer];
+    if (offset + bytes.len()) as u64 > layer.shape.bytes {
+        return Err(Error::err("invalid chunk - Too big for current filter"));
+    }
+    layer.write(offset, bytes);
+    Ok(())
+}
+
+pub(super) fn bad_data() -> Error {
+    Error::err("received bad data")
+}
+
+/// The layer with a byte, and the offset there.
+fn locate(filter: &Filter, mut offset: u64) -> Option<(usize, usize)> {
+    for (index, layer) in filter.layers.iter().enumerate() {
+        if offset < layer.shape.bytes {
+            return Some((index, offset as usize));
+        }
+        offset -= layer.shape.bytes;
+    }
+    None
+}
+
+fn header(filter: &Filter) -> Vec<u8> {
+    let mut out = filter.items().to_le_bytes().to_vec();
+    out.extend(
+        [filter.layers.len() as u32, options(filter), filter.expansion]
+            .map(u32::to_le_bytes)
+            .as_flattened(),
+    );
+    for layer in &filter.layers {
+        let shape = layer.shape;
+        out.extend([shape.bytes, shape.bits, layer.items].map(u64::to_le_bytes).as_flattened());
+        out.extend([shape.error_rate, shape.bits_per_item].map(f64::to_le_bytes).as_flattened());
+        out.extend(shape.hashes.to_le_bytes());
+        out.extend(shape.capacity.to_le_bytes());
+        out.push(shape.power);
+    }
+    out
+}
+
+/// Returns a filter in which no bit is set.
+pub(super) fn from_header(mut header: &[u8]) -> Option<Filter> {
+    let mut number = |bytes: usize| {
+        Some(header.split_off(..bytes)?.iter().rfold(0, |high, &it| high << 8 | u64::from(it)))
+    };
+    let (_items, layers) = (number(8)?, number(4)?);
+    let mut filter = without_layers(number(4)? as u32, number(4)? as u32)?;
+    for _ in 0..layers {
+        let (bytes, bits, items) = (number(8)?, number(8)?, number(8)?);
+        let (error_rate, bits_per_item) = (f64::from_bits(number(8)?), f64::from_bits(number(8)?));
+        let (hashes, capacity, power) = (number(4)? as u32, number(8)?, number(1)? as u8);
+        let shape = Shape { capacity, error_rate, bits_per_item, hashes, bits, power, bytes };
+        filter.push(shape)?.items = items;
+    }
+    (layers > 0 && header.is_empty()).then_some(filter)
+}

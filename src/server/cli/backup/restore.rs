@@ -1,0 +1,294 @@
+//! `--cluster restore`. The data travels as ordinary commands, so the target may have any shape.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use base::io::clock;
+use base::resp::OwnedArgs;
+use base::slots::SlotSet;
+use node::search::catalog;
+use node::search::index::Layout;
+use storage::keyspace::Sharding;
+use storage::log::write_select;
+use storage::rdb::{Output, commands};
+use storage::value::ValueRef;
+use storage::value::record::{Record, View};
+
+use super::connection::Connection;
+use super::manifest::{Item, Kind};
+use super::snapshot::{self, Content};
+use super::{Error, Result, at, folder};
+use crate::cli::options::Options;
+
+/// The client reads the replies when it has queued this many bytes.
+const BATCH_BYTES: usize = 256 * 1024;
+/// How far the clock of the target may be ahead without a false report of missing keys.
+const CLOCK_SKEW_MS: u64 = 60_000;
+
+pub(super) fn run(options: &Options, paths: &[PathBuf]) -> Result<String> {
+    let (backup, mut target) =
+        check(options, paths).map_err(|it| it.with("Nothing was written."))?;
+    let advice = "The target may have a part of the backup. Send FLUSHALL, and restore again.";
+    backup.write(&mut target, options).map_err(|error| error.with(advice))
+}
+
+fn check(options: &Options, paths: &[PathBuf]) -> Result<(Backup, Connection)> {
+    // Reading may take minutes. A wrong target is refused before that, and checked again after it.
+    open_target(options)?;
+    let (backup, mut target) = (Backup::read(paths)?, open_target(options)?);
+    for db in &backup.databases {
+        let selected = target.ask(&format!("SELECT {db}"));
+        selected.map_err(|error| error.with(&format!("The backup has keys in database {db}.")))?;
+        let has_definitions = backup.definitions.keys().any(|name| name.db as u64 == *db);
+        if has_definitions && !target.ask("FT._LIST")?.items().is_empty() {
+            return Err(target.fatal(format_args!("The target has indexes in database {db}")));
+        }
+    }
+    Ok((backup, target))
+}
+
+fn open_target(options: &Options) -> Result<Connection> {
+    let mut target = Connection::first(options)?;
+    if target.is_cluster()? {
+        let why = "This is the ordinary port of a cluster. A restore needs its standalone-port.";
+        return Err(target.fatal(why));
+    }
+    // INFO would also answer while the node loads its keys.
+    target.ask("DBSIZE")?;
+    match target.ask("INFO keyspace")?.text().lines().find(|line| line.starts_with("db")) {
+        Some(line) => Err(target.fatal(format_args!("The target is not empty: {line}"))),
+        None => Ok(target),
+    }
+}
+
+/// Files that were read to their end without an error.
+struct Backup {
+    paths: Vec<PathBuf>,
+    items: Vec<Item>,
+    libraries: Vec<Vec<u8>>,
+    /// The commands that create each index, alias and dictionary.
+    definitions: BTreeMap<catalog::Name, Vec<OwnedArgs>>,
+    lost_indexes: BTreeSet<String>,
+    databases: BTreeSet<u64>,
+}
+
+impl Backup {
+    fn read(paths: &[PathBuf]) -> Result<Backup> {
+        let (paths, items) = match paths {
+            [folder] if folder.is_dir() => folder::verify(folder)?,
+            files => (files.to_vec(), Vec::new()),
+        };
+        let (mut libraries, mut databases) = (Vec::new(), BTreeSet::new());
+        let (mut occupied, mut definitions) = (SlotSet::default(), BTreeMap::new());
+        let mut lost_indexes = BTreeSet::new();
+        for path in &paths {
+            let earlier = occupied.clone();
+            snapshot::read(path, &mut |content| {
+                match content {
+                    Content::Library(code) if libraries.iter().any(|it| it == code) => {}
+                    Content::Library(code) => libraries.push(code.to_vec()),
+                    Content::ForeignIndexes(names) => lost_indexes.extend(names),
+                    Content::Definition(name, text) => {
+                        let commands = Layout::of_entry(&name, text).and(name.commands(text));
+                        databases.insert(name.db as u64);
+                        definitions.insert(name, commands.map_err(at(path))?);
+                    }
+                    // The commands for two copies of a key would mix their elements.
+                    Content::Key { slot, .. } if earlier.contains(slot) => {
+                        return Err(at(path)(format!("Two files have keys of slot {}", slot.0)));
+                    }
+                    Content::Key { db, slot, .. } => {
+                        databases.insert(db);
+                        occupied.insert(slot);
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        Ok(Backup { paths, items, libraries, definitions, lost_indexes, databases })
+    }
+
+    /// The names and the values.
+    fn items_of(&self, kind: Kind) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+        self.items.iter().filter_map(move |item| {
+            let (_, name) = item.kind().filter(|it| it.0 == kind)?;
+            Some((name, item.value.as_deref()))
+        })
+    }
+
+    fn write(&self, target: &mut Connection, options: &Options) -> Result<String> {
+        // If the shards had different versions of a library, the shared one wins.
+        let shared = self.items_of(Kind::Library).filter_map(|(_, code)| code);
+        for code in self.libraries.iter().map(Vec::as_slice).chain(shared) {
+            target.call(&[b"FUNCTION", b"LOAD", b"REPLACE", code])?;
+        }
+        self.write_definitions(target)?;
+        let tally = self.write_keys(target)?;
+        self.check_count(target, &tally)?;
+        let (keys, expired, libraries) = (tally.outliving(0), tally.expired, self.libraries.len());
+        let mut report =
+            format!("Restored (keys: {keys}, already expired: {expired}, libraries: {libraries}).");
+        for name in &self.lost_indexes {
+            report += &format!("\nThe index {name} of another server was left out. See FT.CREATE.");
+        }
+        if options.backup.restores_directives {
+            self.write_directives(target)?;
+        } else if self.items_of(Kind::Directive).next().is_some() {
+            report += "\nThe shared directives were left out. See --cluster-directives.";
+        }
+        if options.backup.restores_users {
+            self.write_users(target, options.user.as_deref().unwrap_or(b"default"))?;
+        } else if self.items_of(Kind::User).next().is_some() {
+            report += "\nThe shared users were left out. See --cluster-users.";
+        }
+        Ok(report)
+    }
+
+    /// They precede the keys, because an index may have SKIPINITIALSCAN.
+    fn write_definitions(&self, target: &mut Connection) -> Result<()> {
+        for (name, commands) in &self.definitions {
+            target.ask(&format!("SELECT {}", name.db))?;
+            for command in commands {
+                target.call(&Vec::from_iter(command.args().iter_from(0)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn write_keys(&self, target: &mut Connection) -> Result<Tally> {
+        let mut pipeline = Pipeline { target, batch: Vec::new(), commands: 0, failure: None };
+        let mut tally = Tally { started_ms: clock::unix_ms(), expired: 0, by_lifetime: [0; 65] };
+        let mut selected = None;
+        for path in &self.paths {
+            snapshot::read(path, &mut |content| {
+                let Content::Key { db, entry, .. } = content else { return Ok(()) };
+                let record = Record::new(entry.key, entry.value, None);
+                let view = View { expire_at: entry.expire_at, ..record.view() };
+                if tally.admit(view) {
+                    if selected.replace(db) != Some(db) {
+                        write_select(pipeline.bytes(), db as usize, Sharding::default());
+                        pipeline.end_element();
+                    }
+                    commands::write_record(&mut pipeline, view);
+                }
+                pipeline.failure.take().map_or(Ok(()), Err)
+            })?;
+        }
+        pipeline.flush();
+        pipeline.failure.map_or(Ok(tally), Err)
+    }
+
+    /// A target that evicts keys, or loses them in a failover, has replied with no error.
+    fn check_count(&self, target: &mut Connection, tally: &Tally) -> Result<()> {
+        let mut found = 0u64;
+        for db in &self.databases {
+            target.ask(&format!("SELECT {db}"))?;
+            found = found.saturating_add(target.ask("DBSIZE")?.text().parse().unwrap_or(0));
+        }
+        let elapsed_ms = clock::unix_ms().saturating_sub(tally.started_ms);
+        let expected = tally.outliving(elapsed_ms + CLOCK_SKEW_MS);
+        if found < expected {
+            let error =
+                target.fatal(format_args!("The target has only {found} of {expected} keys"));
+            return Err(error.with("Check its maxmemory, and that no client deletes keys."));
+        }
+        Ok(())
+    }
+
+    fn write_directives(&self, target: &mut Connection) -> Result<()> {
+        let pairs = self.items_of(Kind::Directive).filter_map(|(name, value)| Some([name, value?]));
+        let words = Vec::from_iter([&b"CONFIG"[..], b"SET"].into_iter().chain(pairs.flatten()));
+        if words.len() > 2 {
+            target.call(&words)?;
+        }
+        Ok(())
+    }
+
+    fn write_users(&self, target: &mut Connection, own_name: &[u8]) -> Result<()> {
+        let mut users = Vec::from_iter(self.items_of(Kind::User));
+        // The user of this connection may lose the right to go on.
+        users.sort_by_key(|&(name, _)| name == own_name);
+        for (name, rules) in users {
+            let words = match rules {
+                Some(rules) => [&b"ACL"[..], b"SETUSER", name, b"reset"]
+                    .into_iter()
+                    .chain(rules.split(|&byte| byte == b' '))
+                    .collect(),
+                None => vec![&b"ACL"[..], b"DELUSER", name],
+            };
+            target.call(&words)?;
+        }
+        Ok(())
+    }
+}
+
+/// Counts keys by how long they certainly exist.
+struct Tally {
+    started_ms: u64,
+    expired: u64,
+    /// The index is the number of bits in the lifetime, in milliseconds from `started_ms`.
+    by_lifetime: [u64; 65],
+}
+
+impl Tally {
+    /// Counts a key. Returns false if it has expired.
+    fn admit(&mut self, key: View<'_>) -> bool {
+        let left_ms = |end: Option<i64>| {
+            end.map_or(u64::MAX, |at_ms| (at_ms.max(0) as u64).saturating_sub(self.started_ms))
+        };
+        if left_ms(key.expire_at) == 0 {
+            self.expired += 1;
+            return false;
+        }
+        let field_end =
+            if let ValueRef::Hash(hash) = key.value { hash.next_expiry() } else { None };
+        self.by_lifetime[bits(left_ms(key.expire_at).min(left_ms(field_end)).max(1))] += 1;
+        true
+    }
+
+    /// At least this many keys still exist after `elapsed_ms`.
+    fn outliving(&self, elapsed_ms: u64) -> u64 {
+        self.by_lifetime[bits(elapsed_ms) + 1..].iter().sum()
+    }
+}
+
+fn bits(number: u64) -> usize {
+    (u64::BITS - number.leading_zeros()) as usize
+}
+
+/// Sends commands in batches, also within one large value. Each element is a command.
+struct Pipeline<'a> {
+    target: &'a mut Connection,
+    batch: Vec<u8>,
+    commands: usize,
+    /// No batch is sent after a failure.
+    failure: Option<Error>,
+}
+
+impl Pipeline<'_> {
+    fn flush(&mut self) {
+        if self.failure.is_none() {
+            self.target.link.outgoing.output().append(&mut self.batch);
+            self.failure = (0..self.commands).find_map(|_| self.target.receive().err());
+        }
+        self.batch.clear();
+        self.commands = 0;
+    }
+}
+
+impl Output for Pipeline<'_> {
+    fn bytes(&mut self) -> &mut Vec<u8> {
+        &mut self.batch
+    }
+
+    fn text(&mut self, text: &[u8]) {
+        self.batch.text(text);
+    }
+
+    fn end_element(&mut self) {
+        self.commands += 1;
+        if self.batch.len() >= BATCH_BYTES {
+            self.flush();
+        }
+    }
+}

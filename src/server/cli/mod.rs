@@ -1,0 +1,261 @@
+//! The program under the names `redis-cli` and `valkey-cli`, for health checks and for a look into
+//! a container. It sends commands and prints their replies, with the output and the exit codes of
+//! redis-cli 7.2. Its only special modes make and restore a `backup`.
+//!
+//! `options` reads the command line, `link` talks to one node, `value` parses a reply, and `show`
+//! formats it. This file follows redirections and decides what is printed.
+
+pub mod backup;
+mod link;
+mod options;
+mod show;
+mod value;
+
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use base::io::clock;
+use base::text::{split_args, strerror};
+
+use self::link::Link;
+use self::options::{Options, Request};
+use self::show::Style;
+use self::value::Value;
+
+/// A command that is redirected more often fails. Nodes that disagree would redirect it for ever.
+const REDIRECTIONS_MAX: usize = 16;
+
+/// The words of a command. There is at least one.
+type Command = [Vec<u8>];
+
+/// Why the program fails.
+enum Failure {
+    /// The message for standard error.
+    Message(String),
+    /// Standard output is closed, for example by `head`.
+    NoReader,
+}
+
+impl From<String> for Failure {
+    fn from(message: String) -> Self {
+        Failure::Message(message)
+    }
+}
+
+/// Runs the client. `name` is the name of the program, and `args` are the arguments after it.
+pub fn run(name: &str, args: &[Vec<u8>]) -> ExitCode {
+    let ended = match Request::parse(name, args) {
+        Ok(Request::Print(text)) => print(text.as_bytes()),
+        Ok(Request::Send(options, command)) if command.is_empty() => {
+            Session::new(*options).run_lines()
+        }
+        Ok(Request::Send(options, command)) => Session::new(*options).run_arguments(command),
+        Ok(Request::Probe(options)) => probe(&options),
+        Ok(Request::Backup(options, job)) => match job.run(&options) {
+            Ok(report) => print(format!("{report}\n").as_bytes()),
+            Err(message) => Err(message.into()),
+        },
+        Err(message) => Err(message.into()),
+    };
+    match ended {
+        Ok(()) => return ExitCode::SUCCESS,
+        Err(Failure::Message(message)) => eprintln!("{message}"),
+        Err(Failure::NoReader) => {}
+    }
+    ExitCode::FAILURE
+}
+
+fn probe(options: &Options) -> Result<(), Failure> {
+    let (is_ready, reasons) = Link::connect(options)?.get("/readyz").map_err(link::lost)?;
+    if is_ready { print(format!("{reasons}\n").as_bytes()) } else { Err(reasons.into()) }
+}
+
+fn print(bytes: &[u8]) -> Result<(), Failure> {
+    let mut out = io::stdout().lock();
+    out.write_all(bytes).and_then(|()| out.flush()).map_err(|_| Failure::NoReader)
+}
+
+fn unreadable_input(error: io::Error) -> String {
+    format!("Reading from standard input: {}", strerror(&error))
+}
+
+fn is_named(command: &Command, names: &[&str]) -> bool {
+    names.iter().any(|name| command[0].eq_ignore_ascii_case(name.as_bytes()))
+}
+
+struct Session {
+    /// The address and the database follow redirections and SELECT.
+    options: Options,
+    /// `None` before the first command, after a redirection and after a failure.
+    link: Option<Link>,
+    /// Whether the commands come from standard input.
+    reads_lines: bool,
+}
+
+impl Session {
+    fn new(options: Options) -> Session {
+        Session { options, link: None, reads_lines: false }
+    }
+
+    /// Sends the command of the command line.
+    fn run_arguments(mut self, mut command: Vec<Vec<u8>>) -> Result<(), Failure> {
+        if self.options.reads_last_argument {
+            let mut last = Vec::new();
+            io::stdin().read_to_end(&mut last).map_err(unreadable_input)?;
+            command.push(last);
+        }
+        let mut sent = 0;
+        // A negative count is never reached.
+        while sent != self.options.repeat {
+            if sent > 0 {
+                clock::sleep(self.options.interval);
+            }
+            self.execute(&command)?;
+            sent += 1;
+        }
+        Ok(())
+    }
+
+    /// Sends each line of standard input as a command. After a failure, the next command opens a
+    /// new connection.
+    fn run_lines(mut self) -> Result<(), Failure> {
+        self.reads_lines = true;
+        let prompts = io::stdin().is_terminal();
+        let mut lines = io::stdin().lock().split(b'\n');
+        loop {
+            if prompts {
+                print(self.options.prompt().as_bytes())?;
+            }
+            let Some(line) = lines.next() else { return Ok(()) };
+            match split_args(&line.map_err(unreadable_input)?).as_deref() {
+                None => print(b"Invalid argument(s)\n")?,
+                Some([]) => {}
+                Some(command) if is_named(command, &["quit", "exit"]) => return Ok(()),
+                Some(command) => match self.execute(command) {
+                    Err(Failure::Message(message)) if prompts => {
+                        self.link = None;
+                        eprintln!("{message}");
+                    }
+                    ended => ended?,
+                },
+            }
+        }
+    }
+
+    /// Sends a command, and prints all its replies.
+    fn execute(&mut self, command: &Command) -> Result<(), Failure> {
+        let Some(reply) = self.first_reply(command)? else { return Ok(()) };
+        if let Value::Error(text) = &reply
+            && self.options.fails_on_error
+            && !self.reads_lines
+        {
+            return Err(String::from_utf8_lossy(text).into_owned().into());
+        }
+        let style = if show::is_report(command) { Style::Report } else { self.options.style };
+        print(&style.show(&reply))?;
+        if matches!(reply, Value::Error(_)) {
+            return Ok(());
+        }
+        if let [_, db] = command
+            && is_named(command, &["select"])
+        {
+            self.options.db = String::from_utf8_lossy(db).into_owned();
+        }
+        for _ in 0..further_replies(command) {
+            let reply = self.link()?.receive().map_err(link::lost)?;
+            print(&style.show(&reply))?;
+        }
+        Ok(())
+    }
+
+    /// The reply of the node that is responsible for a command. `None` if SHUTDOWN has succeeded.
+    fn first_reply(&mut self, command: &Command) -> Result<Option<Value>, Failure> {
+        for _ in 0..=REDIRECTIONS_MAX {
+            let Some(reply) = self.exchange(command)? else { return Ok(None) };
+            match Redirection::of(&reply) {
+                Some(redirection) if self.options.follows_redirections => {
+                    self.follow(redirection)?
+                }
+                _ => return Ok(Some(reply)),
+            }
+        }
+        Err("Error: Too many redirections".to_owned().into())
+    }
+
+    fn exchange(&mut self, command: &Command) -> Result<Option<Value>, Failure> {
+        let style = self.options.style;
+        let link = self.link()?;
+        link.send(command);
+        loop {
+            match link.receive() {
+                // RESP3 confirms a subscription with a push. Other pushes are not replies.
+                Ok(push @ Value::Push(_))
+                    if further_replies(command) == 0 && !unsubscribes(command) =>
+                {
+                    if style == Style::Terminal {
+                        print(&style.show(&push))?;
+                    }
+                }
+                Ok(reply) => return Ok(Some(reply)),
+                Err(_) if is_named(command, &["shutdown"]) => {
+                    self.link = None;
+                    return Ok(None);
+                }
+                Err(error) => return Err(link::lost(error).into()),
+            }
+        }
+    }
+
+    fn follow(&mut self, to: Redirection) -> Result<(), Failure> {
+        // A node that does not know its own address leaves the host out.
+        if !to.host.is_empty() {
+            self.options.host = to.host;
+        }
+        (self.options.port, self.link) = (to.port, None);
+        if self.reads_lines {
+            let (slot, address) = (to.slot, self.options.address());
+            print(format!("-> Redirected to slot [{slot}] located at {address}\n").as_bytes())?;
+        }
+        if to.asks {
+            self.link()?.prepare(&[b"ASKING"])?;
+        }
+        Ok(())
+    }
+
+    fn link(&mut self) -> Result<&mut Link, String> {
+        let link = self.link.take().map_or_else(|| Link::open(&self.options, Duration::MAX), Ok)?;
+        Ok(self.link.insert(link))
+    }
+}
+
+fn unsubscribes(command: &Command) -> bool {
+    is_named(command, &["unsubscribe", "punsubscribe", "sunsubscribe"])
+}
+
+/// The number of replies after the first one.
+fn further_replies(command: &Command) -> usize {
+    if is_named(command, &["subscribe", "psubscribe", "ssubscribe", "monitor"]) {
+        return usize::MAX;
+    }
+    if unsubscribes(command) { command.len().saturating_sub(2) } else { 0 }
+}
+
+/// An error `MOVED slot host:port` or `ASK slot host:port`.
+struct Redirection {
+    asks: bool,
+    slot: u16,
+    host: String,
+    port: u16,
+}
+
+impl Redirection {
+    fn of(reply: &Value) -> Option<Redirection> {
+        let Value::Error(text) = reply else { return None };
+        let words: Vec<&str> = str::from_utf8(text).ok()?.split(' ').collect();
+        let [kind @ ("MOVED" | "ASK"), slot, address] = words[..] else { return None };
+        let (host, port) = address.rsplit_once(':')?;
+        let (slot, port) = (slot.parse().ok()?, port.parse().ok()?);
+        Some(Redirection { asks: kind == "ASK", slot, host: host.to_owned(), port })
+    }
+}

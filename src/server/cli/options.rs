@@ -1,0 +1,309 @@
+//! The command line of the client. The first argument that is not an option begins the command.
+
+use std::env;
+use std::ffi::OsStr;
+use std::io::{self, IsTerminal};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use base::io::tls::ClientSettings;
+use node::config::version::{REDIS_VERSION, VERSION};
+
+use super::backup::{Job, Settings};
+use super::show::Style;
+
+const USAGE: &str = "\
+[OPTIONS] [COMMAND [ARGUMENT ...]]
+
+Sends the command and prints its reply. Without a command, reads commands from
+standard input, one on each line.
+
+  -h HOST, -p PORT     the server (default: 127.0.0.1 and 6379)
+  -s PATH              the server's Unix socket
+  -u URI               redis://[[USER:]PASSWORD@]HOST[:PORT][/DB], rediss:// for TLS
+  -a, --pass PASSWORD  the variable REDISCLI_AUTH is safer
+  --user NAME          log in as this user
+  --no-auth-warning    do not warn about a password on the command line
+  -n DB                the number of the database
+  -t SECONDS           the time limit for connecting
+  -c                   follow the redirections of a cluster
+  -e                   exit with code 1 if the reply is an error
+  -x                   read the last argument from standard input
+  -r COUNT             send the command COUNT times, or for ever with -1
+  -i SECONDS           the pause between these commands
+  -2, -3               the version of the protocol
+  --raw, --no-raw      print as for a pipe, or as for a terminal
+  --tls                connect with TLS, with these options:
+    --cacert FILE, --cacertdir DIR   the trusted certificates
+    --cert FILE, --key FILE          the client's certificate
+    --sni NAME                       the name to ask the server for
+    --insecure                       accept any certificate
+  --readyz             ask /readyz on the http-port that -p names, and exit with
+                       code 1 unless the node is ready
+  --cluster backup HOST:PORT FOLDER
+                       save one moment of a cluster, a group or one server:
+    --cluster-keep COUNT     add a backup to FOLDER, and keep only the newest ones
+    --cluster-wait SECONDS   how long to try again (default: 600)
+  --cluster restore HOST:PORT FOLDER | FILE ...
+                       write a backup, or snapshots, to an empty standalone-port
+                       or server:
+    --cluster-users, --cluster-directives   also restore these shared items
+
+This is the client in redis-rust. For the rest of --cluster, for --scan, --pipe
+and the other modes, use the client of Redis or Valkey.
+";
+
+const PASSWORD_WARNING: &str = "Warning: Using a password with '-a' or '-u' option on the command \
+                                line interface may not be safe.";
+
+/// What the command line asks for.
+pub(super) enum Request {
+    /// The help or the version.
+    Print(String),
+    /// The words of a command. Without words, the commands come from standard input.
+    Send(Box<Options>, Vec<Vec<u8>>),
+    /// The answer of `/readyz`. Docker cannot probe with HTTP, and the image has no other client.
+    Probe(Box<Options>),
+    Backup(Box<Options>, Job),
+}
+
+#[derive(Clone)]
+pub(super) struct Options {
+    /// What messages call the server.
+    pub(super) server: &'static str,
+    pub(super) host: String,
+    pub(super) port: u16,
+    pub(super) socket: Option<PathBuf>,
+    pub(super) connect_timeout: Duration,
+    pub(super) uses_tls: bool,
+    pub(super) tls: ClientSettings,
+    pub(super) user: Option<Vec<u8>>,
+    pub(super) password: Option<Vec<u8>>,
+    warns_about_password: bool,
+    probes: bool,
+    pub(super) db: String,
+    pub(super) uses_resp3: bool,
+    pub(super) style: Style,
+    pub(super) follows_redirections: bool,
+    pub(super) fails_on_error: bool,
+    pub(super) reads_last_argument: bool,
+    /// How often the command is sent. A negative number means for ever.
+    pub(super) repeat: i64,
+    pub(super) interval: Duration,
+    pub(super) backup: Settings,
+}
+
+impl Request {
+    /// The error is a message for the user.
+    pub(super) fn parse(name: &str, mut args: &[Vec<u8>]) -> Result<Request, String> {
+        let mut options = Options::new(if name.contains("valkey") { "Valkey" } else { "Redis" });
+        let mut job = None;
+        while let Some((option, rest)) = args.split_first().filter(|it| it.0.starts_with(b"-")) {
+            args = match (&*String::from_utf8_lossy(option), rest) {
+                ("--help", _) | ("-h", []) => {
+                    return Ok(Request::Print(format!("Usage: {name} {USAGE}")));
+                }
+                ("-v" | "--version", _) => {
+                    let line = format!("{name} {REDIS_VERSION} (redis-rust {VERSION})\n");
+                    return Ok(Request::Print(line));
+                }
+                ("--cluster", _) => {
+                    let count = rest.iter().take_while(|word| !word.starts_with(b"-")).count();
+                    job = Some(options.parse_job(&rest[..count])?);
+                    &rest[count..]
+                }
+                (flag, _) if options.set_flag(flag) => rest,
+                (option, [value, rest @ ..]) => options.set(option, value).map(|()| rest)?,
+                (option, []) => return Err(unrecognized(option)),
+            };
+        }
+        if options.probes {
+            return match args {
+                [] => Ok(Request::Probe(Box::new(options))),
+                _ => Err("Option --readyz takes no command.".to_owned()),
+            };
+        }
+        if options.socket.is_some() && options.follows_redirections {
+            return Err("Options -c and -s are mutually exclusive.".to_owned());
+        }
+        if options.password.is_some() && options.warns_about_password {
+            eprintln!("{PASSWORD_WARNING}");
+        }
+        let inherited = || ["VALKEYCLI_AUTH", "REDISCLI_AUTH"].into_iter().find_map(env::var_os);
+        options.password = options.password.or_else(|| inherited().map(OsStringExt::into_vec));
+        match (job, args) {
+            (None, _) => Ok(Request::Send(Box::new(options), args.to_vec())),
+            (Some(job), []) => Ok(Request::Backup(Box::new(options), job)),
+            (Some(_), _) => Err("Option --cluster takes no command.".to_owned()),
+        }
+    }
+}
+
+impl Options {
+    fn new(server: &'static str) -> Options {
+        Options {
+            server,
+            host: "127.0.0.1".to_owned(),
+            port: 6379,
+            socket: None,
+            connect_timeout: Duration::MAX,
+            uses_tls: false,
+            tls: ClientSettings::default(),
+            user: None,
+            password: None,
+            warns_about_password: true,
+            probes: false,
+            db: "0".to_owned(),
+            uses_resp3: false,
+            style: if io::stdout().is_terminal() { Style::Terminal } else { Style::Raw },
+            follows_redirections: false,
+            fails_on_error: false,
+            reads_last_argument: false,
+            repeat: 1,
+            interval: Duration::ZERO,
+            backup: Settings::default(),
+        }
+    }
+
+    /// Reads the words after `--cluster`, and applies their address.
+    fn parse_job(&mut self, words: &[Vec<u8>]) -> Result<Job, String> {
+        let path = |word: &Vec<u8>| PathBuf::from(OsStr::from_bytes(word));
+        let job = match words {
+            [mode, _, folder] if mode == b"backup" => Job::Save(path(folder)),
+            [mode, _, _, ..] if mode == b"restore" => {
+                Job::Restore(words[2..].iter().map(path).collect())
+            }
+            _ => {
+                return Err(
+                    "This client has only --cluster backup HOST:PORT FOLDER and --cluster \
+                            restore HOST:PORT FOLDER."
+                        .to_owned(),
+                );
+            }
+        };
+        self.set_uri(&format!("redis://{}", String::from_utf8_lossy(&words[1])))?;
+        Ok(job)
+    }
+
+    /// The options for a connection of the client's own to this address.
+    pub(super) fn for_node(&self, host: &str, port: u16, connect_timeout: Duration) -> Options {
+        let (host, db) = (host.to_owned(), "0".to_owned());
+        let connect_timeout = self.connect_timeout.min(connect_timeout);
+        Options { host, port, socket: None, connect_timeout, db, uses_resp3: false, ..self.clone() }
+    }
+
+    /// Applies an option without a value. Returns false for any other option.
+    fn set_flag(&mut self, flag: &str) -> bool {
+        match flag {
+            "-c" => self.follows_redirections = true,
+            "-e" => self.fails_on_error = true,
+            "-x" => self.reads_last_argument = true,
+            "-2" => self.uses_resp3 = false,
+            "-3" => self.uses_resp3 = true,
+            "--raw" => self.style = Style::Raw,
+            "--no-raw" => self.style = Style::Terminal,
+            "--no-auth-warning" => self.warns_about_password = false,
+            "--readyz" => self.probes = true,
+            "--tls" => self.uses_tls = true,
+            "--insecure" => self.tls.trusts_any_server = true,
+            "--cluster-users" => self.backup.restores_users = true,
+            "--cluster-directives" => self.backup.restores_directives = true,
+            _ => return false,
+        }
+        true
+    }
+
+    fn set(&mut self, option: &str, value: &[u8]) -> Result<(), String> {
+        let text = &*String::from_utf8_lossy(value);
+        let path = || Some(PathBuf::from(OsStr::from_bytes(value)));
+        match option {
+            "-h" => self.host = text.to_owned(),
+            "-p" => self.port = number(text, "server port")?,
+            "-s" => self.socket = path(),
+            "-u" => self.set_uri(text)?,
+            "-a" | "--pass" => self.password = Some(value.to_vec()),
+            "--user" => self.user = Some(value.to_vec()),
+            "-n" => self.db = text.to_owned(),
+            "-t" => {
+                let limit = seconds(text, "connection timeout")?;
+                self.connect_timeout = if limit.is_zero() { Duration::MAX } else { limit };
+            }
+            "-r" => self.repeat = number(text, "repeat count")?,
+            "-i" => self.interval = seconds(text, "interval")?,
+            "--cluster-keep" => self.backup.keep = Some(number(text, "number of backups")?),
+            "--cluster-wait" => self.backup.wait = Some(seconds(text, "time to wait")?),
+            "--cacert" => self.tls.files.ca_file = path(),
+            "--cacertdir" => self.tls.files.ca_directory = path(),
+            "--cert" => self.tls.files.client.certificate = path(),
+            "--key" => self.tls.files.client.key = path(),
+            "--sni" => self.tls.server_name = Some(text.to_owned()),
+            _ => return Err(unrecognized(option)),
+        }
+        Ok(())
+    }
+
+    /// Applies `scheme://[[user:]password@][host][:port][/db]`.
+    fn set_uri(&mut self, uri: &str) -> Result<(), String> {
+        let (scheme, mut rest) = uri.split_once("://").unwrap_or_default();
+        match scheme.to_ascii_lowercase().as_str() {
+            "redis" | "valkey" => {}
+            "rediss" | "valkeys" => self.uses_tls = true,
+            _ => return Err("Invalid URI scheme".to_owned()),
+        }
+        if let Some((login, after)) = rest.rsplit_once('@') {
+            let (user, password) = login.split_once(':').unwrap_or(("", login));
+            if !user.is_empty() {
+                self.user = Some(percent_decoded(user)?);
+            }
+            (self.password, rest) = (Some(percent_decoded(password)?), after);
+        }
+        let (address, db) = rest.split_once('/').unwrap_or((rest, ""));
+        // An IPv6 address is in brackets, because it contains colons.
+        let with_port = if address.ends_with(']') { None } else { address.rsplit_once(':') };
+        let (host, port) = with_port.unwrap_or((address, ""));
+        let parts = [("-h", host.trim_matches(['[', ']'])), ("-p", port), ("-n", db)];
+        let mut given = parts.into_iter().filter(|(_, value)| !value.is_empty());
+        given.try_for_each(|(option, value)| self.set(option, value.as_bytes()))
+    }
+
+    /// The server's address, for messages.
+    pub(super) fn address(&self) -> String {
+        match &self.socket {
+            Some(path) => path.display().to_string(),
+            None => format!("{}:{}", self.host, self.port),
+        }
+    }
+
+    pub(super) fn prompt(&self) -> String {
+        match self.db.as_str() {
+            "0" => format!("{}> ", self.address()),
+            db => format!("{}[{db}]> ", self.address()),
+        }
+    }
+}
+
+fn unrecognized(option: &str) -> String {
+    format!("Unrecognized option or bad number of args for: '{option}'")
+}
+
+fn number<T: FromStr>(text: &str, what: &str) -> Result<T, String> {
+    text.parse().map_err(|_| format!("Invalid {what}."))
+}
+
+fn seconds(text: &str, what: &str) -> Result<Duration, String> {
+    Duration::try_from_secs_f64(number(text, what)?).map_err(|_| format!("Invalid {what}."))
+}
+
+/// Replaces each `%` and its two hexadecimal digits with the byte that they stand for.
+fn percent_decoded(text: &str) -> Result<Vec<u8>, String> {
+    let mut parts = text.split('%');
+    let mut bytes = Vec::from(parts.next().unwrap_or_default());
+    for part in parts {
+        let byte = part.get(..2).and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        bytes.push(byte.ok_or("Illegal character in URI encoding")?);
+        bytes.extend_from_slice(&part.as_bytes()[2..]);
+    }
+    Ok(bytes)
+}

@@ -1,0 +1,279 @@
+//! The cron. It runs `hz` times per second, even if the loop is busy. It expires keys, checks some
+//! clients in each run, and updates figures for INFO.
+
+use std::time::{Duration, Instant};
+
+use base::alloc;
+use base::io::clock::{self, CycleClock};
+use base::limits::{FREE_PAGES_KEPT_MS, QUERY_SHRINK_BYTES};
+use node::clients::Client;
+use node::clients::client::Blocked;
+use node::clients::limits::Fit;
+use node::config::Apply;
+use node::core::Core;
+use node::dispatch::blocked;
+use node::memory::Pressure;
+use node::observe::rates::BufferPeak;
+use node::replication::Replication;
+
+use super::EventLoop;
+use super::connection::Connection;
+use crate::process::Process;
+
+/// The schedule of the cron.
+#[derive(Debug)]
+pub struct Cron {
+    period: Duration,
+    next: Instant,
+    /// The current time. It is read once per turn, and after each run.
+    now: Instant,
+    /// The time of the cluster's next run, which does not depend on `hz`.
+    next_cluster: Instant,
+    /// Whether the last run was inside a busy script, and has skipped the jobs that need the data.
+    has_skipped: bool,
+    pub(super) runs: u64,
+    /// `commands_processed` at the last sample of the system.
+    sampled_at: u64,
+}
+
+/// Interval of the cluster's cron.
+const CLUSTER_PERIOD: Duration = Duration::from_millis(100);
+/// The cluster's cron may run this much earlier, so that an idle node wakes once for both crons.
+const CLUSTER_SLACK: Duration = Duration::from_millis(5);
+
+impl Cron {
+    /// Creates the schedule. The first run is due at once, so that INFO has figures for the first
+    /// client.
+    pub fn new(core: &Core) -> Self {
+        let mut cron = Cron {
+            period: Duration::from_millis(100),
+            next: clock::instant(),
+            now: clock::instant(),
+            next_cluster: clock::instant(),
+            has_skipped: false,
+            runs: 0,
+            sampled_at: 0,
+        };
+        cron.set_hz(core);
+        cron
+    }
+
+    /// Computes the rate from the configuration and the number of clients.
+    pub fn set_hz(&mut self, core: &Core) {
+        self.period = Duration::from_secs(1) / core.hz();
+    }
+
+    /// Time until the next run.
+    pub fn until_next(&self, in_cluster: bool) -> Duration {
+        let next = if in_cluster { self.next.min(self.next_cluster) } else { self.next };
+        next.saturating_duration_since(self.now)
+    }
+
+    /// Whether the cluster's cron is due. If so, sets its next time.
+    fn take_cluster_due(&mut self) -> bool {
+        let due = self.now + CLUSTER_SLACK >= self.next_cluster;
+        if due {
+            self.next_cluster = self.now + CLUSTER_PERIOD;
+        }
+        due
+    }
+
+    /// Whether a run is due. If so, sets the next time. Skipped jobs are due directly after a busy
+    /// script, because the next script may follow at once.
+    fn take_due(&mut self, has_whole_data: bool) -> bool {
+        self.now = clock::instant();
+        let due = self.now >= self.next || self.has_skipped && has_whole_data;
+        if due {
+            self.has_skipped = !has_whole_data;
+            self.next = self.now + self.period;
+            self.runs += 1;
+        }
+        due
+    }
+
+    /// Whether a job with this interval is due in this run (Redis: run_with_period).
+    pub(super) fn every(&self, period: Duration) -> bool {
+        period <= self.period
+            || self.runs.is_multiple_of((period.as_micros() / self.period.as_micros()) as u64)
+    }
+}
+
+impl EventLoop {
+    pub(super) fn run_cron_if_due(&mut self, core: &mut Core) {
+        if self.cron.take_due(core.has_whole_data()) && !core.debug.cron_paused {
+            self.run_cron(core);
+            self.cron.now = clock::instant();
+        }
+    }
+
+    #[cold]
+    fn run_cron(&mut self, core: &mut Core) {
+        let started = CycleClock::now();
+        self.always(core, Self::sockets_cron);
+        self.unless_busy(core, Self::data_cron);
+        core.stats.cron_nanos += started.elapsed_ns();
+    }
+
+    /// The jobs for sockets and figures.
+    fn sockets_cron(&mut self, core: &mut Core) {
+        self.cron.set_hz(core);
+        self.process.iter().for_each(|it| _ = it.apply(Apply::Watchdog, &core.config));
+        self.listeners.retry();
+        core.memory.update_peak(core.now.unix_s());
+        if self.cron.every(Duration::from_millis(100)) {
+            self.sample_system_if_used(core);
+            core.poll_hot_keys();
+            core.watch_troubles();
+            core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
+            self.process.iter().for_each(Process::keep_spare_descriptor);
+        }
+        if self.cron.every(Duration::from_millis(FREE_PAGES_KEPT_MS as u64))
+            && let Some(blocks) = alloc::take_freed()
+        {
+            core.reclaimer.drop_later(blocks);
+        }
+        if self.cron.every(Duration::from_secs(1)) {
+            self.time_out_handshakes(core);
+            core.clients.preauth_mut().age_peaks();
+            core.memory.poll_draining_sockets();
+            core.forget_lost_slots();
+            core.certificates
+                .renew(&core.config.tls_settings(), core.config.tls_auto_reload_interval);
+            self.http.cron();
+        }
+    }
+
+    /// The jobs that use the data, run commands, or change the role.
+    fn data_cron(&mut self, core: &mut Core) {
+        self.replicate(core, Replication::failover_cron);
+        if core.clients.pause_mut().end_if_over(core.now.ms()) {
+            self.on_pause_end(core);
+        }
+        self.clients_cron(core);
+        core.expire_cycle();
+        core.expire_idempotent_ids();
+        core.queries.expire_cursors(&core.indexes, core.now.ms());
+        core.limit_tracking(None);
+        core.clients.free_retired_tracking();
+        core.scripts.note_figures();
+        self.snapshot_cron(core);
+        if self.cron.every(Duration::from_secs(1)) {
+            self.shrink_tables(core);
+            self.durability_cron(core);
+            self.replicate(core, Replication::sessions_cron);
+        }
+        self.aof_cron(core);
+        self.resume_primary_link(core);
+        if self.cron.every(Duration::from_secs(1)) {
+            core.memory.plan_defrag(&core.config, &core.stats.system.allocator);
+            self.primary_link_cron(core);
+            core.migration.close_idle(core.now.seconds());
+        }
+        self.replicate(core, Replication::redial_cron);
+        if self.cron.every(Duration::from_secs(5)) {
+            core.log_verbose_summary();
+        }
+    }
+
+    /// Samples figures of the operating system: every second, and more often while commands run. An
+    /// idle node takes fewer samples, because they are most of the work of its cron.
+    fn sample_system_if_used(&mut self, core: &mut Core) {
+        let commands = core.stats.commands_processed;
+        // While memory is full, every run takes a sample, so that writes resume as soon as
+        // possible. Refused writes do not increase `commands_processed`.
+        let is_full = core.memory.limits().pressure == Pressure::Full;
+        if is_full || commands != self.cron.sampled_at || self.cron.every(Duration::from_secs(1)) {
+            self.cron.sampled_at = commands;
+            self.sample_system(core);
+        }
+    }
+
+    pub(super) fn run_cluster_cron_if_due(&mut self, core: &mut Core) {
+        if let Some(bus) = &mut self.bus
+            && self.cron.take_cluster_due()
+            && !core.debug.cron_paused
+        {
+            core.report_writes();
+            bus.cron(core);
+            core.update_hidden_slots();
+            core.migration.slots.limit_history(&core.config);
+        }
+    }
+
+    /// Visits some clients, so that each client is visited about once a second.
+    fn clients_cron(&mut self, core: &mut Core) {
+        // A request of this turn may have changed the slots. The error for a blocked client depends
+        // on the state of the cluster that follows from this change.
+        self.apply_cluster_changes(core);
+        let visited = core.clients.begin_visits(core.hz());
+        for &(id, token) in &visited {
+            let client = core.clients.get(token);
+            if client.is_some_and(|it| {
+                it.is_timed_out(&core.config, core.now.ms())
+                    || has_given_up(it, &self.connections[token], core.now.ms())
+            }) {
+                log::debug!("Closing idle client");
+                self.close(core, token);
+                continue;
+            }
+            blocked::redirect_if_moved(core, self.table, id);
+            note_buffers(core, token);
+            self.fit_buffers(core, token);
+            core.check_output_limits(token);
+            core.clients.recount(&core.config, token);
+            if core.clients.get(token).is_some_and(|client| client.socket_bytes > 0) {
+                self.measure_socket(core, token);
+            }
+            self.charge_preauth(core, token);
+        }
+        core.clients.end_visits(&visited);
+        self.run_tasks(core);
+    }
+
+    fn fit_buffers(&mut self, core: &mut Core, token: usize) {
+        let now_ms = core.now.ms();
+        let debug = core.debug;
+        let Some(client) = core.clients.get_mut(token) else { return };
+        if let Some(connection) = self.connections.get_mut(token) {
+            fit_query_buffer(client, connection, now_ms);
+        }
+        if !debug.reply_resizing {
+            return;
+        }
+        let stats = &mut core.stats;
+        match client.fit_reply_buffer(now_ms, debug.reply_peak_reset_ms) {
+            Fit::Shrunk => stats.reply_buffer_shrinks += 1,
+            Fit::Grown => stats.reply_buffer_expands += 1,
+            Fit::Kept => {}
+        }
+    }
+}
+
+/// Whether a peer has closed its side long ago, while its requests wait for a node or a search.
+fn has_given_up(client: &Client, connection: &Connection, now_ms: u64) -> bool {
+    (matches!(client.blocked, Some(Blocked::Forwarded)) || client.is_searching())
+        && connection.socket.is_peer_closed()
+        && client.is_idle(now_ms)
+}
+
+fn note_buffers(core: &mut Core, token: usize) {
+    let Some(Client { query, reply, .. }) = core.clients.get(token) else { return };
+    let input_bytes = query.used + query.free + query.args;
+    let buffers = BufferPeak { input_bytes, output_bytes: reply.output.heap_bytes() };
+    core.stats.note_buffers(buffers, core.now.seconds());
+}
+
+/// Frees the query buffer of an idle client, and shrinks a large one to its recent maximum (Redis:
+/// clientsCronResizeQueryBuffer).
+fn fit_query_buffer(client: &mut Client, connection: &mut Connection, now_ms: u64) {
+    let buffer = &mut connection.query;
+    let (used, capacity) = (buffer.len(), buffer.capacity());
+    let wanted = client.query.peak.max(used);
+    if client.is_idle(now_ms) {
+        buffer.shrink_to(used);
+    } else if capacity > QUERY_SHRINK_BYTES && wanted < capacity / 2 {
+        buffer.shrink_to(wanted);
+    }
+    client.query.peak = used;
+    connection.report_input(client);
+}

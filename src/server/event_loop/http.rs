@@ -1,0 +1,302 @@
+//! The sockets of http-port. A connection sends one request after another, and `crate::http`
+//! answers. HTTP gets a limited part of the time: after a slice of work, no connection is served
+//! for a while (`HTTP_TIME_PERCENT`). The number of connections is limited, and slow
+//! connections are closed.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::{Shutdown, SocketAddr};
+use std::time::{Duration, Instant};
+
+use base::io::budget::Slice;
+use base::io::clock;
+use base::io::net::{
+    Established, Event, Listener, Listeners, ReadOutcome, Registry, Socket, Source, WriteOutcome,
+};
+use base::limits::{
+    HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX, HTTP_IDLE_MS, HTTP_TIME_PERCENT, HTTP_TRANSFER_MS,
+};
+use node::core::Core;
+use node::dispatch::Table;
+use slab::Slab;
+
+use super::EventLoop;
+use crate::http::{self, Answer, Peer, Response};
+
+/// The time for serving connections between two pauses. In an idle loop, a pause lasts at least a
+/// millisecond. So pausing after each connection would slow down a burst of requests.
+const SLICE_US: u64 = 100;
+/// Most connections that are accepted before a slice.
+const ACCEPTS_PER_SLICE: usize = 16;
+
+/// How far a connection was served. If room is needed, connections are closed in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Served {
+    /// The last response was sent completely.
+    Answered,
+    /// The first request is incomplete, or a response is being sent.
+    Partly,
+    /// The connection waits for its first turn. It is never closed to make room.
+    NotYet,
+}
+
+struct Connection {
+    socket: Socket,
+    peer: Peer,
+    served: Served,
+    input: Vec<u8>,
+    /// The response that is being sent, and how many bytes are sent.
+    output: Option<(Response, usize)>,
+    /// When the connection was opened or last made progress. Progress is the start of a request, or
+    /// the start or end of a response.
+    since: Instant,
+    /// Whether the connection is in the list of ready connections.
+    ready: bool,
+    /// Whether the other side has finished sending.
+    ended: bool,
+    /// Whether the last response was sent. The connection then only reads until the other side
+    /// closes it. If this node closed it with unread input, the kernel would send a reset, and the
+    /// other side could lose the response.
+    lingers: bool,
+}
+
+/// The state of a connection after its turn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Next {
+    /// The connection waits for the other side.
+    Wait,
+    /// The connection has more work in the next turn.
+    More,
+    /// The connection must be closed.
+    Close,
+}
+
+/// All connections of http-port.
+pub struct Http {
+    listeners: Listeners,
+    connections: Slab<Connection>,
+    /// Connections with something to do.
+    ready: VecDeque<usize>,
+    /// No connection is served before this time.
+    rests_until_us: u64,
+}
+
+impl Http {
+    /// Registers the bound listeners with the event loop.
+    pub fn listen(bound: Vec<Listener>, registry: &Registry) -> io::Result<Http> {
+        let listeners = Listeners::new(bound, registry, Source::HttpListener)?;
+        Ok(Http { listeners, connections: Slab::new(), ready: VecDeque::new(), rests_until_us: 0 })
+    }
+
+    pub fn listeners(&mut self) -> &mut Listeners {
+        &mut self.listeners
+    }
+
+    /// The first address.
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.listeners.all().iter().find_map(Listener::address)
+    }
+
+    pub fn stop(&mut self) {
+        self.listeners.take();
+        self.connections.clear();
+        self.ready.clear();
+    }
+
+    /// How long the loop may wait before HTTP has work.
+    #[inline]
+    pub fn wait(&self) -> Duration {
+        if self.ready.is_empty() && !self.listeners.has_work() {
+            return Duration::MAX;
+        }
+        Duration::from_micros(self.rests_until_us.saturating_sub(clock::monotonic_us()))
+    }
+
+    /// Lists the listener or the connection of an event as ready.
+    pub fn on_event(&mut self, event: &Event) {
+        match Source::of(event.token) {
+            Source::HttpListener(index) => self.listeners.on_event(index),
+            Source::Http(index) => self.mark_ready(index),
+            _ => {}
+        }
+    }
+
+    fn mark_ready(&mut self, index: usize) {
+        if let Some(connection) = self.connections.get_mut(index)
+            && !std::mem::replace(&mut connection.ready, true)
+        {
+            self.ready.push_back(index);
+        }
+    }
+
+    /// Closes connections that are slow, or unused for a long time. Runs once a second.
+    pub fn cron(&mut self) {
+        self.listeners.retry();
+        let now = clock::instant();
+        let is_over = |connection: &Connection| {
+            let Connection { input, output, lingers, .. } = connection;
+            let is_idle = input.is_empty() && output.is_none() && !lingers;
+            let max = Duration::from_millis(if is_idle { HTTP_IDLE_MS } else { HTTP_TRANSFER_MS });
+            now.saturating_duration_since(connection.since) > max
+        };
+        let over = self.connections.iter().filter(|(_, connection)| is_over(connection));
+        let over: Vec<usize> = over.map(|(index, _)| index).collect();
+        over.into_iter().for_each(|index| self.close(index));
+    }
+
+    fn close(&mut self, index: usize) {
+        self.connections.remove(index);
+        self.ready.retain(|&ready| ready != index);
+    }
+
+    /// Returns the connection that may be closed to make room for a new one.
+    fn least_needed(&self) -> Option<usize> {
+        let ranks = self.connections.iter().map(|(index, each)| (each.served, each.since, index));
+        ranks.min().and_then(|(served, _, index)| (served != Served::NotYet).then_some(index))
+    }
+
+    fn accept(&mut self, core: &Core, registry: &Registry) {
+        for _ in 0..ACCEPTS_PER_SLICE {
+            if self.connections.len() >= HTTP_CONNECTIONS_MAX && self.least_needed().is_none() {
+                // Further connections wait in the queue of the kernel.
+                return;
+            }
+            let accepted = self.listeners.accept(core.config.tcp_keepalive as u64);
+            match accepted.map(|new| new?.establish(None)) {
+                Some(Ok(new)) => self.admit(new, core, registry),
+                Some(Err(error)) => log::debug!("Accepting an HTTP connection: {error}"),
+                None => return,
+            }
+        }
+    }
+
+    fn admit(&mut self, new: Established, core: &Core, registry: &Registry) {
+        let Established { mut socket, peer, .. } = new;
+        let is_protected = core.config.protected_mode && core.acl.lacks_password();
+        if is_protected && !peer.is_loopback() {
+            let refusal = http::protected(core);
+            socket.flush(&mut refusal.rest(0), usize::MAX);
+            return;
+        }
+        if self.connections.len() >= HTTP_CONNECTIONS_MAX
+            && let Some(index) = self.least_needed()
+        {
+            self.close(index);
+        }
+        let entry = self.connections.vacant_entry();
+        let token = Source::Http(entry.key()).token();
+        if let Err(error) = socket.register(registry, token) {
+            log::warn!("Error registering an HTTP connection: {error}");
+            return;
+        }
+        entry.insert(Connection {
+            socket,
+            peer: Peer { address: peer.to_string() },
+            served: Served::NotYet,
+            input: Vec::new(),
+            output: None,
+            since: clock::instant(),
+            ready: false,
+            ended: false,
+            lingers: false,
+        });
+    }
+}
+
+impl Connection {
+    /// Reads, answers one request, and writes, as far as possible without waiting.
+    fn turn(&mut self, core: &mut Core, table: &Table) -> io::Result<Next> {
+        self.served = self.served.min(Served::Partly);
+        if self.output.is_none() {
+            let more = self.read()?;
+            if self.lingers {
+                self.input.clear();
+            }
+            let answer = match self.lingers {
+                true => Answer::Incomplete,
+                false => http::answer(core, table, &self.peer, &self.input),
+            };
+            let Answer::Ready { consumed, response } = answer else {
+                return Ok(match more {
+                    _ if self.ended => Next::Close,
+                    true => Next::More,
+                    false => Next::Wait,
+                });
+            };
+            self.input.drain(..consumed);
+            self.output = Some((response, 0));
+            self.served = Served::Partly;
+            self.since = clock::instant();
+        }
+        self.write()
+    }
+
+    /// Reads once. Returns whether there may be more to read.
+    fn read(&mut self) -> io::Result<bool> {
+        let room = 4096.min(HTTP_HEAD_BYTES_MAX - self.input.len());
+        if room == 0 || self.ended {
+            return Ok(false);
+        }
+        let was_idle = self.input.is_empty() && !self.lingers;
+        self.input.reserve(room);
+        match self.socket.read(&mut self.input, room) {
+            ReadOutcome::Bytes(_) => {}
+            ReadOutcome::Nothing => return Ok(self.socket.is_readable()),
+            ReadOutcome::Closed(None) => self.ended = true,
+            ReadOutcome::Closed(Some(kind)) => return Err(kind.into()),
+        }
+        if was_idle {
+            self.since = clock::instant();
+        }
+        Ok(true)
+    }
+
+    fn write(&mut self) -> io::Result<Next> {
+        let Some((response, sent)) = &mut self.output else { return Ok(Next::Wait) };
+        let (outcome, bytes) = self.socket.flush(&mut response.rest(*sent), usize::MAX);
+        *sent += bytes;
+        match outcome {
+            WriteOutcome::Drained => {}
+            WriteOutcome::Blocked | WriteOutcome::Budget => return Ok(Next::Wait),
+            WriteOutcome::Closed(kind) => return Err(kind.into()),
+        }
+        if response.closes() {
+            self.lingers = true;
+            self.socket.stream().shutdown(Shutdown::Write)?;
+        }
+        self.output = None;
+        self.served = Served::Answered;
+        self.since = clock::instant();
+        // The socket may have more input that no event will report.
+        Ok(Next::More)
+    }
+}
+
+impl EventLoop {
+    /// Accepts HTTP connections, and serves some of them.
+    #[inline]
+    pub(super) fn serve_http(&mut self, core: &mut Core) {
+        if self.http.wait() == Duration::ZERO {
+            self.serve_http_slice(core);
+        }
+    }
+
+    #[cold]
+    fn serve_http_slice(&mut self, core: &mut Core) {
+        self.http.accept(core, &self.registry);
+        let slice = Slice::begin(SLICE_US);
+        while let Some(index) = self.http.ready.pop_front() {
+            let Some(connection) = self.http.connections.get_mut(index) else { continue };
+            connection.ready = false;
+            match connection.turn(core, self.table).unwrap_or(Next::Close) {
+                Next::Wait => {}
+                Next::More => self.http.mark_ready(index),
+                Next::Close => self.http.close(index),
+            }
+            if slice.is_over() {
+                break;
+            }
+        }
+        self.http.rests_until_us = slice.rest_until_us(HTTP_TIME_PERCENT);
+    }
+}

@@ -1,0 +1,308 @@
+//! Connects a replica's link with the socket of the primary, and runs the commands of the primary.
+//! After the handshake, the connection is a client with the flag `PRIMARY`.
+
+use arrayvec::ArrayVec;
+use base::io::clock;
+use base::io::net::ReadOutcome;
+use base::limits::{PIPELINE_BATCH, READ_BYTES_PER_TURN, REQUESTS_PER_TURN};
+use base::numbers::parse_i64;
+use base::resp::Args;
+use base::resp::request::Batch;
+use node::clients::client::{Blocked, ClientFlags};
+use node::core::Core;
+use node::dispatch::execute;
+use node::replication::{AckReason, Connected, Replication};
+use storage::keyspace::ExpireMode;
+
+use super::EventLoop;
+use super::connection::consume;
+
+/// Why the commands of the primary do not continue in this turn.
+enum Stop {
+    Starved,
+    Yield,
+    ProtocolError,
+    /// A command has failed for this reason.
+    Diverged(String),
+    /// The connection is closed, or must be closed.
+    Closing,
+}
+
+impl EventLoop {
+    /// Continues the handshake or a full sync, or confirms the changes that have become safe. The
+    /// workers of the append-only file wake the loop after each write and each sync.
+    #[inline]
+    pub(super) fn poll_primary_link(&mut self, core: &mut Core) {
+        if core.replication.is_synchronizing() {
+            if let Some(connected) = self.replicate(core, Replication::poll_handshake) {
+                self.add_primary(core, connected);
+            }
+            let options = core.load_options();
+            self.replicate(core, |it, env| it.poll_full_sync(options, env));
+        } else if core.replication.owes_confirmation() {
+            self.replicate(core, |it, env| it.acknowledge(AckReason::Progress, env));
+        }
+    }
+
+    fn add_primary(&mut self, core: &mut Core, Connected { connection, input, answer }: Connected) {
+        let Some(token) = self.add_connection(core, connection) else { return };
+        // This input must be used before the next read, which may find the end of the connection.
+        let connection = &mut self.connections[token];
+        (connection.query, connection.starved) = (input, false);
+        let client = core.clients.get_mut(token).expect("the connection has a client");
+        client.flags |= ClientFlags::PRIMARY
+            | ClientFlags::AUTHENTICATED
+            | ClientFlags::ALL_RIGHTS
+            | ClientFlags::REPLY_OFF;
+        client.update_mute();
+        client.blocked = Some(Blocked::PrimaryLink);
+        let id = client.id;
+        self.replicate(core, |it, env| it.on_primary_connected(id, answer, env));
+    }
+
+    /// Lets the link continue without an event, for example after a pause or a busy script.
+    pub(super) fn resume_primary_link(&mut self, core: &mut Core) {
+        primary_token(core).into_iter().for_each(|token| self.enqueue(token));
+    }
+
+    pub(super) fn primary_link_cron(&mut self, core: &mut Core) {
+        let is_reading = !primary_waits_for_disk(core);
+        self.replicate(core, |it, env| it.link_cron(is_reading, env));
+    }
+
+    /// Serves the client of a primary.
+    pub(super) fn serve_primary(&mut self, core: &mut Core, token: usize) {
+        let replication = &mut core.replication;
+        let is_current = core.clients.get(token).is_some_and(|client| {
+            replication.primary_client() == Some(client.id) && !client.is(ClientFlags::CLOSE_ASAP)
+        });
+        if !is_current {
+            self.close(core, token);
+        } else if replication.wants_snapshot_bytes() {
+            self.receive_snapshot(core, token);
+        } else if !replication.lacks_primary() {
+            match primary_must_wait(core) {
+                true => self.read_ahead(core, token),
+                false => self.run_commands(core, token),
+            }
+        }
+    }
+
+    /// Reads once. Returns false if the connection has ended.
+    fn read_primary(&mut self, core: &mut Core, token: usize) -> bool {
+        let connection = &mut self.connections[token];
+        if !connection.socket.is_readable() {
+            return true;
+        }
+        if connection.query.capacity() < READ_BYTES_PER_TURN {
+            connection.query.reserve_exact(READ_BYTES_PER_TURN - connection.query.len());
+        }
+        match connection.receive() {
+            ReadOutcome::Bytes(bytes) => {
+                core.stats.net_input_bytes += bytes as u64;
+                core.stats.net_repl_input_bytes += bytes as u64;
+                core.replication.on_primary_input(core.now.ms());
+                if let Some(client) = core.clients.get_mut(token) {
+                    client.active_ms = core.now.ms();
+                    client.traffic.input_bytes += bytes as u64;
+                }
+            }
+            ReadOutcome::Nothing => {}
+            ReadOutcome::Closed(error) => {
+                self.replicate(core, |it, env| it.on_read_error(error, env));
+                return false;
+            }
+        }
+        true
+    }
+
+    fn receive_snapshot(&mut self, core: &mut Core, token: usize) {
+        let is_starved = std::mem::replace(&mut self.connections[token].starved, true);
+        if is_starved && !self.read_primary(core, token) {
+            return;
+        }
+        let mut input = std::mem::take(&mut self.connections[token].query);
+        let count = self.replicate(core, |it, env| it.on_snapshot_bytes(&input, env));
+        consume(&mut input, count);
+        let Some(connection) = self.connections.get_mut(token) else { return };
+        connection.query = input;
+        if connection.socket.is_readable() && core.replication.wants_snapshot_bytes() {
+            self.enqueue(token);
+        }
+    }
+
+    /// During CLIENT PAUSE, a replica still receives commands until its buffer is full.
+    fn read_ahead(&mut self, core: &mut Core, token: usize) {
+        let connection = &self.connections[token];
+        let has_room =
+            !connection.socket.is_peer_closed() && connection.query.len() < READ_BYTES_PER_TURN;
+        if core.clients.pause().mode().is_some() && has_room && self.read_primary(core, token) {
+            let connection = &mut self.connections[token];
+            connection.starved = false;
+            core.replication.set_unparsed_bytes(connection.query.len());
+        }
+    }
+
+    /// Runs commands of the primary, up to the limit of one turn.
+    fn run_commands(&mut self, core: &mut Core, token: usize) {
+        if self.connections[token].starved && !self.read_primary(core, token) {
+            return;
+        }
+        let mut input = std::mem::take(&mut self.connections[token].query);
+        let mut batch = self.batch.take().unwrap_or_default();
+        let (mut rest, mut count, mut wants_ack) = (&input[..], 0, false);
+        let stop = loop {
+            if let Err(stop) =
+                self.run_primary_batch(core, token, &mut rest, &mut batch, &mut wants_ack)
+            {
+                break stop;
+            }
+            count += batch.len();
+            if count >= REQUESTS_PER_TURN {
+                break Stop::Yield;
+            }
+        };
+        self.batch = Some(batch);
+        if wants_ack {
+            self.replicate(core, |it, env| it.acknowledge(AckReason::Asked, env));
+        }
+        match stop {
+            Stop::Starved | Stop::Yield => {
+                core.replication.set_unparsed_bytes(rest.len());
+                let count = input.len() - rest.len();
+                consume(&mut input, count);
+                let connection = &mut self.connections[token];
+                (connection.query, connection.starved) = (input, matches!(stop, Stop::Starved));
+                if !connection.starved || connection.socket.is_readable() {
+                    self.enqueue(token);
+                }
+            }
+            Stop::ProtocolError => self.replicate(core, Replication::reconnect),
+            Stop::Diverged(reason) => {
+                self.replicate(core, |it, env| it.leave_history(&reason, env))
+            }
+            Stop::Closing => {
+                self.run_tasks(core);
+                self.close(core, token);
+            }
+        }
+    }
+
+    /// Runs one batch from the start of `input`, and gives its bytes to the log.
+    fn run_primary_batch(
+        &mut self,
+        core: &mut Core,
+        token: usize,
+        input: &mut &[u8],
+        batch: &mut Batch,
+        wants_ack: &mut bool,
+    ) -> Result<(), Stop> {
+        let parsed = core.replication.parse_commands(input, batch, PIPELINE_BATCH);
+        let progress = parsed.map_err(|error| {
+            log::warn!("Protocol error ({}) from the primary", error.log_reason());
+            Stop::ProtocolError
+        })?;
+        let bytes;
+        (bytes, *input) = input.split_at(progress.consumed);
+        let mut client = core.clients.take(token).ok_or(Stop::Closing)?;
+        client.db = core.replication.stream_db().unwrap_or(0);
+        let mut requests = ArrayVec::new();
+        self.resolve_batch(core, &client, bytes, batch, &mut requests);
+        let (mut applied, mut changed, mut stop) = (0, None, None);
+        for (index, request) in requests.iter().enumerate() {
+            if asks_for_ack(request.args) {
+                *wants_ack = true;
+                note_primary_time(core, request.args);
+            } else {
+                // Expired keys exist for this command, because the primary decides when they go.
+                core.log.set_applying(true);
+                core.keyspace.set_expire_mode(ExpireMode::Ignore);
+                execute::apply(core, &mut client, self.table, self, request);
+                core.update_expire_mode();
+                core.log.set_applying(false);
+                changed = if is_heartbeat(request.args) { changed } else { Some(batch.end(index)) };
+                // Blocked clients read the change before the end of the batch.
+                if core.keyspace.has_ready_keys() && core.quorum().is_required() {
+                    core.durability.note_own_change();
+                }
+                let is_read_only = core.is_read_only_replica();
+                if let Some(reason) = core.replication.take_divergence(is_read_only) {
+                    stop = Some(Stop::Diverged(reason));
+                    break;
+                }
+            }
+            if !client.is(ClientFlags::MULTI) {
+                applied = batch.end(index);
+            }
+            // The link may end during a busy script. The log must still get what has run.
+            if client.is(ClientFlags::CLOSE_ASAP) {
+                stop = Some(Stop::Closing);
+                break;
+            }
+            client = self.after_request(core, client).ok_or(Stop::Closing)?;
+        }
+        if stop.is_none() && !client.is(ClientFlags::MULTI) {
+            applied = bytes.len();
+        }
+        let (db, id) = (client.db, client.id);
+        core.clients.put_back(client);
+        // A transaction that has failed may also have changed the primary.
+        if core.replication.primary_client() == Some(id) {
+            core.replication.on_commands(&bytes[..applied], &bytes[applied..], db, &mut core.log);
+        }
+        if let Some(changed) = changed
+            && applied > 0
+            && core.quorum().is_required()
+        {
+            let unchanged_bytes = applied.saturating_sub(changed) as u64;
+            core.durability.note_copied_change(core.log.end().saturating_sub(unchanged_bytes));
+        }
+        stop.or(progress.starved.then_some(Stop::Starved)).map_or(Ok(()), Err)
+    }
+}
+
+fn primary_token(core: &Core) -> Option<usize> {
+    core.clients.token_of(core.replication.primary_client()?)
+}
+
+pub(super) fn send_to_primary(core: &mut Core, bytes: &[u8]) {
+    let Some(token) = primary_token(core) else { return };
+    // Replies to the primary are muted, so the bytes go directly to the output.
+    if let Some(client) = core.clients.get_mut(token) {
+        client.reply.output.append(bytes);
+    }
+    core.clients.list_for_writing(token);
+}
+
+/// Whether the commands of the primary wait. The cron continues them.
+fn primary_must_wait(core: &Core) -> bool {
+    core.clients.pause().mode().is_some()
+        || core.is_loading()
+        || core.aof.is_behind()
+        || primary_waits_for_disk(core)
+}
+
+/// Whether the commands of the primary wait because the append-only file cannot be written.
+fn primary_waits_for_disk(core: &Core) -> bool {
+    core.aof.error().is_some()
+        && (!core.config.replica_ignore_disk_write_errors || core.aof.is_behind())
+}
+
+/// Whether a command is REPLCONF GETACK.
+fn asks_for_ack(args: Args<'_>) -> bool {
+    args.len() > 1
+        && args.at(0).eq_ignore_ascii_case(b"REPLCONF")
+        && args.at(1).eq_ignore_ascii_case(b"GETACK")
+}
+
+/// REPLCONF GETACK names the primary's time if it answers a question about a due key.
+fn note_primary_time(core: &mut Core, args: Args<'_>) {
+    if let Some(primary_ms) = args.get(2).and_then(parse_i64) {
+        core.durability.due_keys.on_answer(primary_ms, clock::now_ms());
+    }
+}
+
+/// Whether a command is the periodic PING. With an argument, PING carries an entry of the shard.
+fn is_heartbeat(args: Args<'_>) -> bool {
+    args.len() == 1 && args.at(0).eq_ignore_ascii_case(b"PING")
+}

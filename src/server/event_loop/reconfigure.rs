@@ -1,0 +1,148 @@
+//! Applies the directives that CONFIG SET has changed.
+
+use std::borrow::Cow;
+use std::io;
+
+use base::resp::Error;
+use cluster::Urgency;
+use node::aof::Aof;
+use node::clients::ClientId;
+use node::config::{Apply, Change, SetError};
+use node::core::Core;
+use node::replication;
+
+use super::EventLoop;
+use super::aof::hold_reply_for_history;
+use super::tasks::answer;
+
+impl EventLoop {
+    /// Applies changed directives, or reverts the change if one fails. Replies to CONFIG SET.
+    pub(super) fn reconfigure(
+        &mut self,
+        core: &mut Core,
+        client: Option<ClientId>,
+        change: Change,
+        sets_password: bool,
+    ) {
+        let starts_aof = core.config.appendonly && !core.aof.is_writing();
+        let is_for_aof = change.reactions.iter().any(|it| it.apply == Apply::AppendOnly);
+        if client.is_none() && is_for_aof && starts_aof {
+            log::info!(
+                "AOF was enabled during a transaction. An AOF background was scheduled to start \
+                 when possible."
+            );
+        }
+        let failed = change.reactions.iter().find(|r| !self.apply(core, r.apply)).copied();
+        let outcome = match failed {
+            None => Ok(()),
+            Some(reaction) => {
+                let words = self.failure(core, reaction.apply);
+                let reactions = change.reactions.clone();
+                change.undo(&mut core.config);
+                // Applies the old values again. Failures are only logged.
+                for reaction in reactions {
+                    self.apply(core, reaction.apply);
+                }
+                Err(Error::err(SetError::refused(reaction.name, words)))
+            }
+        };
+        if sets_password && outcome.is_ok() {
+            core.apply_requirepass(None);
+        }
+        core.configure_keyspace();
+        core.configure_cluster();
+        answer(core, client, outcome);
+        hold_reply_for_history(core, client);
+    }
+
+    /// The reason why a directive could not be applied. The configuration still has the new value.
+    fn failure(&self, core: &Core, change: Apply) -> Cow<'static, str> {
+        if change == Apply::MaxClients
+            && let Some(process) = &self.process
+            && let Err(allowed) = process.fit_clients(&core.config)
+        {
+            return format!(
+                "The operating system is not able to handle the specified number of clients, try \
+                 with {allowed}"
+            )
+            .into();
+        }
+        change.failure().into()
+    }
+
+    /// Applies one kind of change. Returns whether this succeeded.
+    fn apply(&mut self, core: &mut Core, change: Apply) -> bool {
+        if self.process.as_ref().is_some_and(|process| !process.apply(change, &core.config)) {
+            return false;
+        }
+        match change {
+            Apply::Port | Apply::Bind => return succeeds(self.relisten(core)),
+            Apply::HttpPort => return succeeds(self.relisten_http(core)),
+            Apply::Tls => return self.apply_tls(core),
+            Apply::TlsPort => return self.apply_tls(core) && succeeds(self.relisten_tls(core)),
+            Apply::Dir => return self.move_cluster_file(core),
+            Apply::AppendOnly => return self.with_aof(core, Aof::apply_appendonly),
+            Apply::Hz => self.cron.set_hz(core),
+            Apply::MaxMemory => {
+                self.sample_system(core);
+                core.evict(None);
+            }
+            Apply::MaxMemoryClients => core.clients.recount_all(),
+            Apply::SentinelLogin => core.users_changed(None, &[], false),
+            Apply::ActiveDefrag => {
+                core.memory.cancel_defrag(&mut core.keyspace);
+                core.memory.plan_defrag(&core.config, &core.stats.system.allocator);
+            }
+            Apply::DefragShare => {
+                core.memory.apply_defrag_share(&core.config, &core.stats.system.allocator);
+            }
+            Apply::AofAutoGc => core.aof.apply_auto_gc(&core.config),
+            Apply::ReplBacklogSize => {
+                core.log.set_block_bytes(replication::log_block_bytes(&core.config));
+            }
+            Apply::GoodReplicas => core.update_gates(),
+            // These directives concern only the process.
+            Apply::MaxClients
+            | Apply::Log
+            | Apply::HideUserData
+            | Apply::JemallocBgThread
+            | Apply::CrashLog
+            | Apply::Watchdog
+            | Apply::OomScoreAdj
+            | Apply::ProcTitle => {}
+            // `configure_cluster` applies all directives of the cluster at once.
+            Apply::ClusterFlags
+            | Apply::ClusterPorts
+            | Apply::ClusterIp
+            | Apply::ClusterHostname
+            | Apply::ClusterNodename => {}
+        }
+        true
+    }
+
+    fn apply_tls(&mut self, core: &mut Core) -> bool {
+        let applied = core.certificates.configure(&core.config.tls_settings());
+        if let (Ok(()), Some(bus)) = (&applied, &mut self.bus) {
+            bus.on_tls_change(core);
+        }
+        applied.inspect_err(|error| log::warn!("Failed to configure TLS: {error}")).is_ok()
+    }
+
+    /// Uses a nodes.conf in the new `dir` from now on. The old file stays. Returns whether that
+    /// succeeded.
+    fn move_cluster_file(&mut self, core: &mut Core) -> bool {
+        let path = core.config.path(&core.config.cluster_config_file);
+        let (Some(bus), Some(cluster)) = (&mut self.bus, &mut core.cluster) else {
+            return true;
+        };
+        cluster.store.request_save(Urgency::Sync);
+        cluster.shared.request_save();
+        let mine = cluster.me().id;
+        succeeds(bus.file().relocate(path, mine.as_str()))
+    }
+}
+
+/// Logs an error. Returns whether there is none.
+fn succeeds(result: io::Result<()>) -> bool {
+    result.inspect_err(|error| log::warn!("{error}")).is_ok()
+}

@@ -1,0 +1,265 @@
+//! The end of a node: SHUTDOWN and signals. A primary first waits until its replicas have all
+//! changes, or until one of them has taken over its slots (`cluster/role/handover.rs`). Then the
+//! last snapshot is saved. A shutdown never saves half of a busy script: it waits for the script if
+//! it must save the keys. Otherwise the node ends without the script's changes. [`Lifecycle`] has
+//! the states.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use base::resp::Error;
+use cluster::Handover;
+use node::aof::{Aof, Status};
+use node::clients::client::Blocked;
+use node::clients::pause::{PauseBy, PauseMode};
+use node::clients::{Client, ClientId};
+use node::core::{Core, Lifecycle, ShutdownOptions};
+use node::dispatch::one_server::say_goodbye;
+
+use super::EventLoop;
+use super::snapshot::save;
+use super::tasks::answer;
+use crate::process::Signals;
+
+/// A handover has short time limits, so the loop does not sleep until the next cron run.
+const HANDOVER_POLL: Duration = Duration::from_millis(10);
+
+impl EventLoop {
+    /// SHUTDOWN. The client waits, and gets a reply only if the node continues.
+    pub(super) fn shutdown_command(&mut self, core: &mut Core, id: ClientId, how: ShutdownOptions) {
+        core.clients.set_blocked_by_id(id, Some(Blocked::Shutdown));
+        self.shutdown(core, how);
+    }
+
+    /// Ends the node if its [`Handle`](super::Handle) has asked for that. The owner of the handle
+    /// waits, so the node waits for no replica, and ends even if saving fails.
+    pub(super) fn poll_stop(&mut self, core: &mut Core) {
+        if !self.stop.load(Ordering::Acquire) {
+            return;
+        }
+        let mut asked = ShutdownOptions::default();
+        if let Lifecycle::WaitingForReplicas { options, .. } = core.lifecycle {
+            (asked, core.lifecycle) = (options, Lifecycle::Running);
+        }
+        self.shutdown(core, ShutdownOptions { force: true, now: true, failover: false, ..asked });
+    }
+
+    /// Ends the node after this turn, or when its replicas have all changes. If that fails, the
+    /// node continues.
+    fn shutdown(&mut self, core: &mut Core, options: ShutdownOptions) {
+        if core.lifecycle.is_shutting_down() {
+            return;
+        }
+        if waits_for_script(core, options) {
+            return core.lifecycle.schedule_shutdown(options);
+        }
+        log::info!("User requested shutdown...");
+        self.notify_supervisor(core, "STOPPING=1\n");
+        let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
+        let offset = core.log.end();
+        core.cluster
+            .iter_mut()
+            .for_each(|cluster| cluster.with_role(|role, cx| role.begin_shutdown(cx)));
+        let hands_over = begin_handover(core, options);
+        // Waiting for replicas pauses writes, and a busy script cannot be paused.
+        let is_urgent = options.now || !core.has_whole_data();
+        if !hands_over && (is_urgent || timeout_ms == 0 || core.replication.all_have(offset)) {
+            return self.finish_shutdown(core, options, offset);
+        }
+        let until_ms = core.now.ms() + timeout_ms;
+        core.lifecycle = Lifecycle::WaitingForReplicas { options, offset, until_ms };
+        core.replication.request_acks();
+        core.clients.pause_mut().start(PauseBy::Shutdown, PauseMode::Write, u64::MAX);
+        core.update_expire_mode();
+        log::info!("Waiting for replicas before shutting down.");
+    }
+
+    /// Begins a scheduled shutdown, and finishes a shutdown that waits for replicas.
+    #[inline]
+    pub(super) fn poll_shutdown(&mut self, core: &mut Core) {
+        // Tests pause the cron to get time for SHUTDOWN ABORT.
+        if core.debug.cron_paused {
+            return;
+        }
+        if let Some(options) = core.lifecycle.take_scheduled() {
+            self.shutdown(core, options);
+        }
+        if let Lifecycle::WaitingForReplicas { options, offset, until_ms } = core.lifecycle
+            && has_waited(core, options, offset, until_ms)
+            && !waits_for_script(core, options)
+        {
+            self.finish_shutdown(core, options, offset);
+        }
+    }
+
+    fn finish_shutdown(&mut self, core: &mut Core, options: ShutdownOptions, offset: u64) {
+        core.replication.log_lagging(offset, core.now.ms());
+        if self.save_before_exit(core, options) {
+            core.lifecycle = Lifecycle::Exiting(0);
+            return;
+        }
+        log::warn!("Errors trying to shut down the server. Check the logs for more information.");
+        self.cancel_shutdown(core);
+    }
+
+    /// Cancels the shutdown. Clients of SHUTDOWN get an error.
+    pub(super) fn cancel_shutdown(&mut self, core: &mut Core) {
+        if let Some(signals) = self.signals() {
+            signals.reset();
+        }
+        core.cluster.iter_mut().for_each(|cluster| cluster.role.cancel_shutdown());
+        if let Lifecycle::WaitingForReplicas { .. } = core.lifecycle {
+            core.lifecycle = Lifecycle::Running;
+            self.end_pause(core, PauseBy::Shutdown);
+        }
+        let waits = |client: &&Client| matches!(client.blocked, Some(Blocked::Shutdown));
+        let clients = core.clients.in_order(None).filter(waits);
+        let clients: Vec<_> = clients.map(|client| (client.id, client.token)).collect();
+        for (id, token) in clients {
+            core.clients.set_blocked_by_id(id, None);
+            let error = Error::err("Errors trying to SHUTDOWN. Check logs.");
+            answer(core, Some(id), Err(error));
+            self.enqueue(token);
+        }
+    }
+
+    /// Saves and cleans up before the node ends (Redis: finishShutdown). Returns false if that
+    /// fails and `options` does not force the end.
+    pub(super) fn save_before_exit(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
+        let problem = "This is a voting primary. Shutting down may cause the cluster to go down";
+        if options.safe
+            && core.cluster.as_ref().is_some_and(|cluster| cluster.has_slots())
+            && !self.ends_despite(core, problem, options.force)
+        {
+            return false;
+        }
+        if core.aof.status() == Status::WaitsForBase {
+            // The rewrite cannot finish during a busy script, and SHUTDOWN NOSAVE is the only way
+            // to end a script that has written.
+            let ends_script = options.nosave && !core.has_whole_data();
+            if !self.ends_despite(core, "Writing initial AOF", options.force || ends_script) {
+                return false;
+            }
+        }
+        self.cancel_save(core);
+        let has_whole_data = core.has_whole_data();
+        let is_hurried = options.force && options.nosave;
+        let may_lose_aof = options.force || options.nosave;
+        if !is_hurried
+            && !self.with_aof(core, |aof, env| aof.repair(has_whole_data, env))
+            && !self.ends_despite(core, "Error trying to rewrite the lost AOF", may_lose_aof)
+        {
+            return false;
+        }
+        self.with_aof(core, Aof::cancel_rewrite);
+        self.save_final_snapshot(core, options)
+            || self.ends_despite(core, "Error trying to save the DB", options.force)
+    }
+
+    /// Writes and syncs the append-only file, sends the last replies, and closes the listeners.
+    pub(super) fn finish(&mut self, core: &mut Core) {
+        self.finish_aof(core);
+        say_goodbye(core);
+        self.flush_pending(core);
+        core.finish_voucher();
+        self.listeners.take();
+        self.http.stop();
+        log::warn!("Redis is now ready to exit, bye bye...");
+    }
+
+    /// Reports a problem during a shutdown. Returns whether the node ends anyway.
+    fn ends_despite(&self, core: &Core, problem: &str, is_forced: bool) -> bool {
+        if is_forced {
+            log::warn!("{problem}. Exit anyway.");
+        } else {
+            log::warn!("{problem}, can't exit.");
+            self.notify_supervisor(core, &format!("STATUS={problem}, can't exit.\n"));
+        }
+        is_forced
+    }
+
+    /// Saves the final snapshot, if one is demanded. Returns false if that fails.
+    fn save_final_snapshot(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
+        if !saves_snapshot(core, options) {
+            return true;
+        }
+        log::info!("Saving the final RDB snapshot before exiting.");
+        let stop = self.signals().map(Signals::begin_last_save);
+        let saved = save(core, stop.as_deref());
+        if saved {
+            core.vouch_for_snapshot();
+        } else if stop.is_some_and(|stop| stop.load(Ordering::Relaxed)) {
+            log::warn!("You insist... exiting now.");
+            std::process::exit(1);
+        }
+        saved
+    }
+}
+
+/// Begins to hand the slots to a replica, if this is wanted and possible. Returns whether it is.
+fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
+    let is_default = core.quorum().replicas_to_ack() > 0 || !core.config.cluster_seeds.is_empty();
+    let is_wanted = options.failover || is_default && !options.now;
+    let is_busy = !core.has_whole_data();
+    let Some(cluster) = core.cluster.as_mut().filter(|it| is_wanted && it.has_slots()) else {
+        return false;
+    };
+    if is_busy {
+        warn_of_no_handover("a script is busy");
+    } else if core.config.shutdown_timeout == 0 {
+        warn_of_no_handover("shutdown-timeout is 0");
+    } else {
+        cluster.role.begin_handover(core.now.ms());
+    }
+    cluster.role.is_handing_over()
+}
+
+/// Whether the wait for the replicas is over. Continues a handover.
+#[cold]
+fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: u64) -> bool {
+    let (replicas, now_ms) = (core.replication.nodes_by_offset(), core.now.ms());
+    let is_late = now_ms >= until_ms;
+    let Some(cluster) = &mut core.cluster else {
+        return is_late || core.replication.all_have(offset);
+    };
+    match cluster.with_role(|role, cx| role.poll_handover(&replicas, now_ms, cx)) {
+        Some(Handover::Running) if !is_late => return false,
+        Some(Handover::Running) if cluster.has_slots() => {
+            cluster.with_role(|role, cx| role.begin_shutdown(cx));
+            warn_of_no_handover("shutdown-timeout has passed");
+        }
+        Some(Handover::Running | Handover::Done) => log::info!("The slots are handed over."),
+        Some(Handover::Failed(reason)) => warn_of_no_handover(reason),
+        None => {}
+    }
+    is_late || options.now || cluster.me().is_replica() || core.replication.all_have(offset)
+}
+
+fn warn_of_no_handover(reason: &str) {
+    log::warn!("Shutting down without handing the slots over: {reason}.");
+}
+
+/// How long the loop may sleep before a shutdown needs the next turn.
+#[inline]
+pub(super) fn wait(core: &Core) -> Duration {
+    let hands_over = core.cluster.as_ref().is_some_and(|cluster| cluster.role.is_handing_over());
+    if hands_over { HANDOVER_POLL } else { Duration::MAX }
+}
+
+/// Whether a shutdown must wait for the end of a busy script. If so, a script that has changed
+/// nothing is killed.
+fn waits_for_script(core: &mut Core, options: ShutdownOptions) -> bool {
+    let lacks_aof = core.aof.is_lost() || core.aof.status() == Status::WaitsForBase;
+    let needs_keys = saves_snapshot(core, options) || lacks_aof && !options.nosave;
+    if needs_keys && let Some(script) = &mut core.scripts.running {
+        script.kill_if_harmless();
+        return true;
+    }
+    false
+}
+
+/// Whether `options` or the save points demand a final snapshot.
+fn saves_snapshot(core: &Core, options: ShutdownOptions) -> bool {
+    // A partly loaded keyspace must not replace the file from which it is loaded.
+    (options.save || !core.config.save.is_empty() && !options.nosave) && !core.lacks_data()
+}

@@ -1,0 +1,186 @@
+//! Creates a node from its configuration, and binds its addresses.
+
+use std::collections::VecDeque;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base::alloc::Account;
+use base::hash;
+use base::io::clock;
+use base::io::net::{Connector, Listener, Listeners, Poll, Source, Waker};
+use base::io::reclaimer::Reclaimer;
+use node::config::Config;
+use node::core::{Core, Now};
+use node::dispatch::sharing::apply;
+use slab::Slab;
+
+use super::cron::Cron;
+use super::handshakes::Handshakes;
+use super::http::Http;
+use super::{EventLoop, Node, listeners, users};
+use crate::bus::SavedState;
+use crate::process::Process;
+
+/// The TCP addresses that a node has bound.
+#[derive(Clone, Debug)]
+pub struct Addresses {
+    /// The addresses for ordinary clients, without those of `sentinel-port` and `standalone-port`.
+    pub clients: Vec<SocketAddr>,
+    /// The first address of `sentinel-port`, or else of `sentinel-tls-port`.
+    pub sentinel: Option<SocketAddr>,
+    /// The first address of `standalone-port`, or else of `standalone-tls-port`.
+    pub standalone: Option<SocketAddr>,
+    /// The first address of `http-port`.
+    pub http: Option<SocketAddr>,
+    /// The port of the cluster bus. `None` without cluster mode.
+    pub bus_port: Option<u16>,
+}
+
+/// Lets another thread stop a running node.
+pub struct StopSignal {
+    is_requested: Arc<AtomicBool>,
+    waker: Waker,
+}
+
+impl StopSignal {
+    /// Asks the node to stop, without waiting for it.
+    pub fn send(&self) {
+        self.is_requested.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+}
+
+/// Applies the defaults that depend on other directives, and on whether the node is embedded.
+fn with_defaults(mut config: Config) -> Config {
+    if !config.startup.keeps_snapshots {
+        config.save.clear();
+    }
+    if !config.startup.bind_is_set {
+        config = config.bind(["127.0.0.1"]);
+    }
+    config.databases = config.databases_in_use();
+    config
+}
+
+/// Makes the node a replica if its configuration names a primary, or if it was a replica in its
+/// cluster. So clients see the right role while the data is loading.
+fn begin_role(core: &mut Core) {
+    let follows = match &core.cluster {
+        Some(cluster) => cluster.me().is_replica() || cluster.role.is_recovering(),
+        None => core.config.replicaof.is_some(),
+    };
+    if follows {
+        core.replication.start_as_replica();
+        core.apply_role();
+    }
+}
+
+impl Node {
+    /// Creates a node and binds all its addresses. Returns an error if the configuration is invalid
+    /// or if a mandatory address cannot be bound.
+    pub fn bind(config: Config) -> io::Result<Self> {
+        Node::create(config, |config| {
+            if !hash::choose_seed(config.hash_seed.as_deref()) {
+                return Err(io::Error::other("hash-seed: this process already uses another seed"));
+            }
+            Process::open(config).map(Some)
+        })
+    }
+
+    /// Like [`Node::bind`]. `open_process` gets the checked configuration, and returns `None` for
+    /// a simulated node.
+    pub fn create(
+        mut config: Config,
+        open_process: fn(&mut Config) -> io::Result<Option<Process>>,
+    ) -> io::Result<Self> {
+        let memory = Account::open();
+        let _counted = memory.register_thread();
+        config.validate().map_err(|e| io::Error::new(io::ErrorKind::InvalidInput, e))?;
+        let process = open_process(&mut config)?;
+        let (poll, registry, waker) = Poll::open(Source::Waker.token())?;
+        let table = commands::table(&config)?;
+        let now = Now::read();
+        let mut config = with_defaults(config);
+        let saved = config.has_bus().then(|| SavedState::load(&config)).transpose()?;
+        let items = saved.as_ref().map(|saved| &saved.items);
+        items.iter().for_each(|items| apply::directives_at_start(items, &mut config));
+        let mut bound = listeners::bind_all(&config)?;
+        if bound.is_empty() {
+            return Err(io::Error::other("Configured to not listen anywhere, exiting."));
+        }
+        let http = Http::listen(listeners::bind_http(&config)?, &registry)?;
+        let mut core = Core::new(config, table.full_names(), now);
+        users::create(&mut core, table, items)?;
+        core.identity.executable = process.as_ref().map(Process::executable).unwrap_or_default();
+        core.connector = Connector::new(registry.clone(), waker.clone());
+        bound.append(&mut listeners::bind_special(&mut core)?);
+        listeners::publish(&bound, &mut core);
+        let listeners = Listeners::new(bound, &registry, Source::Listener)?;
+        let join = |saved: SavedState| {
+            let bound = listeners::bind_bus(&core.config, core.ports)?;
+            saved.join(&mut core, bound, &registry)
+        };
+        let bus = saved.map(join).transpose()?;
+        core.certificates.configure(&core.config.tls_settings()).map_err(|error| {
+            io::Error::new(io::ErrorKind::InvalidInput, format!("Failed to configure TLS: {error}"))
+        })?;
+        begin_role(&mut core);
+        core.snapshots.set_waker(waker.clone());
+        core.reclaimer = Reclaimer::start(core.config.bio_cpulist.clone())?;
+        let event_loop = EventLoop {
+            cron: Cron::new(&core),
+            table,
+            poll,
+            registry,
+            events: Vec::new(),
+            turn_started: clock::CycleClock::now(),
+            connections: Slab::new(),
+            listeners,
+            handshakes: Handshakes::default(),
+            ready: VecDeque::new(),
+            batch: None,
+            pushes_waited: 0,
+            bus,
+            http,
+            memory,
+            waker,
+            process,
+            stop: Arc::new(AtomicBool::new(false)),
+        };
+        Ok(Node { core: Box::new(core), event_loop })
+    }
+
+    /// Lets SIGTERM and SIGINT shut the node down, and enables crash reports. Both affect the whole
+    /// process.
+    pub fn handle_signals(&mut self) -> io::Result<()> {
+        let Node { core, event_loop } = self;
+        if let Some(process) = &mut event_loop.process {
+            process.handle_signals(&event_loop.registry, Source::Signals.token(), &core.config)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the addresses that are bound now.
+    pub fn addresses(&self) -> Addresses {
+        let ports = self.core.ports;
+        let bound = || self.event_loop.listeners.all().iter().filter_map(Listener::address);
+
+        Addresses {
+            clients: bound().filter(|&address| ports.is_ordinary(address)).collect(),
+            sentinel: bound().find(|&address| ports.is_sentinel(address)),
+            standalone: bound().find(|&address| ports.is_standalone(address)),
+            http: self.event_loop.http.address(),
+            bus_port: self.core.cluster.is_some().then_some(ports.bus),
+        }
+    }
+
+    /// Returns a value with which another thread can end [`Node::run`].
+    pub fn stop_signal(&self) -> StopSignal {
+        StopSignal {
+            is_requested: self.event_loop.stop.clone(),
+            waker: self.event_loop.waker.clone(),
+        }
+    }
+}

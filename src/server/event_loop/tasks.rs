@@ -1,0 +1,138 @@
+//! Performs the tasks that handlers have given to the node, right after the request.
+
+use base::resp::Error;
+use base::text::strerror;
+use node::clients::ClientId;
+use node::clients::client::Blocked;
+use node::clients::pause::PauseBy;
+use node::core::{Core, Task};
+use node::dispatch::{blocked, execute};
+
+use super::EventLoop;
+use super::snapshot::{bgsave_command, on_flushall, save_command};
+
+impl EventLoop {
+    /// Performs all tasks, then runs commands whose keys have become ready, until there is nothing
+    /// left to do.
+    #[inline]
+    pub(super) fn run_tasks(&mut self, core: &mut Core) {
+        core.laps.pause();
+        if !core.tasks.is_empty() || core.keyspace.has_ready_keys() {
+            self.run_tasks_now(core);
+        }
+    }
+
+    #[inline(never)]
+    fn run_tasks_now(&mut self, core: &mut Core) {
+        while !core.lifecycle.has_ended() {
+            while !core.tasks.is_empty() {
+                for task in std::mem::take(&mut core.tasks) {
+                    self.run_task(core, task);
+                }
+            }
+            // Other clients must not use keys that a busy script has changed, until the script
+            // ends.
+            if !core.keyspace.has_ready_keys() || !core.has_whole_data() {
+                return;
+            }
+            blocked::serve_ready_keys(core, self.table);
+        }
+    }
+
+    fn run_task(&mut self, core: &mut Core, task: Task) {
+        match task {
+            Task::Close(id) => self.close_by_id(core, id),
+            Task::FreeEmptyBuffers => self.free_empty_buffers(core),
+            Task::Reconfigure { client, change, sets_password } => {
+                self.reconfigure(core, client, change, sets_password);
+            }
+            Task::Restart { client, graceful, delay_ms } => {
+                self.restart(core, client, graceful, delay_ms);
+            }
+            Task::Segfault { client, args } => self.segfault(core, client, &args),
+            Task::AbortShutdown => self.cancel_shutdown(core),
+            Task::Shutdown { client, how } => self.shutdown_command(core, client, how),
+            Task::Unpaused => self.on_pause_end(core),
+            Task::Unblocked(id) => {
+                if let Some(token) = core.clients.token_of(id) {
+                    self.enqueue(token);
+                }
+            }
+            Task::SaveClusterConfig { client } => self.save_cluster_config(core, client),
+            Task::Save { client } => save_command(core, client),
+            Task::BackgroundSave { client } => bgsave_command(core, client),
+            Task::RewriteAof { client } => self.bgrewriteaof_command(core, client),
+            Task::LoadAof { client } => self.reload_aof(core, client),
+            Task::CancelSave => _ = core.snapshots.cancel_save(&mut core.keyspace),
+            Task::StopSaving => core.snapshots.fail(),
+            Task::AllFlushed => on_flushall(core),
+            Task::Reload { client, how } => self.reload(core, client, how),
+            Task::ChangeRole { was_replica } => self.on_role_change(core, was_replica),
+            Task::AbortFailover => {
+                self.replicate(core, |it, env| it.abort_failover("Failover manually aborted", env));
+            }
+            Task::FollowSuccessor { drops_data } => self.follow_successor(core, drops_data),
+            Task::BeginTerm => self.begin_term(core),
+            Task::Sync { client, request } => self.accept_replica(core, client, request),
+        }
+    }
+
+    /// CLUSTER SAVECONFIG
+    fn save_cluster_config(&mut self, core: &mut Core, client: Option<ClientId>) {
+        let saved = self.bus.as_mut().map_or(Ok(()), |bus| bus.save_now(core));
+        let outcome = saved.map_err(|error| {
+            let words = strerror(&error);
+            Error::err(format_args!("error saving the cluster node config: {words}"))
+        });
+        answer(core, client, outcome);
+    }
+
+    pub(super) fn end_pause(&mut self, core: &mut Core, by: PauseBy) {
+        if core.clients.pause_mut().end(by) {
+            self.on_pause_end(core);
+        }
+    }
+
+    pub(super) fn on_pause_end(&mut self, core: &mut Core) {
+        core.update_expire_mode();
+        self.resume_postponed(core);
+    }
+
+    /// Tries all delayed requests again (CLIENT PAUSE, snapshots, append-only file). The oldest
+    /// connection comes first.
+    pub(super) fn resume_postponed(&mut self, core: &mut Core) {
+        let blocked = core.clients.in_order(None).filter(|client| client.is_blocked());
+        let postponed = blocked.take(core.clients.blocked()).filter(|it| it.is_postponed());
+        let postponed: Vec<_> = postponed.map(|client| (client.id, client.token)).collect();
+        for (id, token) in postponed {
+            blocked::resume_woken(core, self.table, id);
+            if let Some(client) = core.clients.get(token)
+                && matches!(client.blocked, Some(Blocked::Postponed))
+            {
+                core.clients.set_blocked_by_id(id, None);
+                self.enqueue(token);
+            }
+        }
+        self.run_tasks(core);
+    }
+}
+
+/// Replies OK or an error. See `reply`.
+pub(super) fn answer(core: &mut Core, client: Option<ClientId>, outcome: Result<(), Error>) {
+    reply(core, client, outcome.map(|()| "OK"));
+}
+
+/// Replies with a status or an error after a task. `client` is `None` if a transaction has
+/// already replied OK. In that case, an error is only logged.
+pub(super) fn reply(core: &mut Core, client: Option<ClientId>, outcome: Result<&str, Error>) {
+    let Some(mut client) = client.and_then(|id| core.clients.take_by_id(id)) else {
+        return outcome.map_or_else(|error| log::warn!("{error}"), drop);
+    };
+    match outcome {
+        Ok(status) => client.reply.simple(status),
+        Err(error) => execute::reply_error(core, &mut client, &error),
+    }
+    let token = client.token;
+    core.clients.put_back(client);
+    core.clients.list_after_requests(token);
+}

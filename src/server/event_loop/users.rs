@@ -1,0 +1,63 @@
+//! Creates the users at the start: from `user` lines of the configuration, or from the ACL file.
+//! Shared items override both.
+
+use std::collections::BTreeSet;
+use std::io::{self, ErrorKind};
+
+use cluster::shared::Items;
+use node::acl::{RulesError, has_blanks};
+use node::config::{LoadError, OPEN_BUS, UserLine};
+use node::core::Core;
+use node::dispatch::{Table, rights, sharing};
+
+/// Creates the users. An error ends the start.
+pub(super) fn create(core: &mut Core, table: &Table, shared: Option<&Items>) -> io::Result<()> {
+    let context = rights::rule_context(core, table);
+    let mut lines = std::mem::take(&mut core.config.startup.users);
+    // CONFIG REWRITE writes all users to the main file, also those of other origins.
+    lines.sort_by_key(|line| line.origin);
+    let mut seen = BTreeSet::new();
+    for line in &lines {
+        let Some((name, rules)) = line.words.split_first() else { continue };
+        if !seen.insert((line.origin, name)) {
+            let words = "Duplicate user found. A user can only be defined once in config files";
+            return Err(refuse(line, words));
+        }
+        if has_blanks(name) {
+            return Err(refuse(line, "Spaces not allowed in ACL usernames"));
+        }
+        let rules: Vec<&[u8]> = rules.iter().map(Vec::as_slice).collect();
+        core.acl.declare_user(name, &rules, context).map_err(|error| match error {
+            RulesError::OpenSelector(_) => refuse(line, "Unmatched parenthesis in acl selector"),
+            RulesError::Rule(_, error) => refuse(line, &error.to_string()),
+            RulesError::OpenBus => refuse(line, OPEN_BUS),
+        })?;
+    }
+    if !core.config.aclfile.is_empty() {
+        core.acl.load(&core.config, context).map_err(|errors| {
+            io::Error::other(format!("Aborting Redis startup because of ACL errors: {}", errors.0))
+        })?;
+    }
+    if core.config.forbids_password() && !core.acl.is_open() {
+        return Err(io::Error::new(ErrorKind::InvalidInput, format!("Cannot start: {OPEN_BUS}.")));
+    }
+    core.acl.warn_if_requirepass_is_overridden(&core.config);
+    if let Some(items) = shared {
+        sharing::apply::users_at_start(items, core, table).map_err(io::Error::other)?;
+    }
+    let config = &core.config;
+    if !core.acl.is_open() && config.masterauth.is_none() && !config.cluster_seeds.is_empty() {
+        log::warn!(
+            "This node has a password, but no masterauth. It can neither become a replica nor send \
+             slots to nodes with the same password."
+        );
+    }
+    Ok(())
+}
+
+/// The error names the line and the user. Rules may contain passwords and are not shown.
+fn refuse(line: &UserLine, words: &str) -> io::Error {
+    let name = String::from_utf8_lossy(line.words.first().map_or(&[], Vec::as_slice));
+    let words = format!("Error in user declaration '{name}': {words}");
+    io::Error::new(ErrorKind::InvalidInput, LoadError::at(&line.line, words))
+}

@@ -1,0 +1,97 @@
+//! Metrics of the links to a primary and to replicas, from the fields of INFO.
+
+use node::observe::fields::Fields;
+
+use super::sheet::{Kind, Sheet, field};
+
+/// Writes the metrics of the role that the node has.
+pub fn write(fields: &Fields, sheet: &mut Sheet) {
+    if fields.get("master_link_status").is_some() {
+        primary(fields, sheet);
+    }
+    if fields.groups("slave").next().is_some() {
+        replicas(fields, sheet);
+    }
+}
+
+fn primary(fields: &Fields, sheet: &mut Sheet) {
+    let (host, port) = (field(fields, "master_host"), field(fields, "master_port"));
+    let (host, port) = (("master_host", host.as_str()), ("master_port", port.as_str()));
+    let name = "master_link_up";
+    sheet.begin(name, Kind::Gauge, "Whether the link to the primary works");
+    sheet.labelled(name, &[host, port], &field(fields, "master_link_status"));
+    for (name, help) in [
+        ("master_last_io_seconds_ago", "Time since the last data from the primary"),
+        ("master_sync_in_progress", "Whether the primary sends all keys"),
+        ("slave_repl_offset", "Offset in the log of changes"),
+    ] {
+        sheet.begin(name, Kind::Gauge, help);
+        sheet.labelled(name, &[host, port], &field(fields, name));
+    }
+    let read_only = field(fields, "slave_read_only");
+    sheet.begin("slave_info", Kind::Gauge, "Properties of the replica");
+    sheet.labelled("slave_info", &[host, port, ("read_only", &read_only)], "1");
+}
+
+fn replicas(fields: &Fields, sheet: &mut Sheet) {
+    for (name, help, value) in [
+        ("connected_slave_offset_bytes", "Offset of a replica in the log of changes", "offset"),
+        ("connected_slave_lag_seconds", "Time since the last answer of a replica", "lag"),
+    ] {
+        sheet.begin(name, Kind::Gauge, help);
+        for (_, replica) in fields.groups("slave") {
+            let [ip, port, state] = ["ip", "port", "state"].map(|part| field(replica, part));
+            let labels = [("slave_ip", &*ip), ("slave_port", &*port), ("slave_state", &*state)];
+            sheet.labelled(name, &labels, &field(replica, value));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node::observe::fields::Value;
+
+    use super::*;
+
+    fn written(fields: &Fields) -> String {
+        let mut sheet = Sheet::new(false);
+        write(fields, &mut sheet);
+        String::from_utf8(sheet.finish()).unwrap()
+    }
+
+    #[test]
+    fn replicas_have_labels() {
+        let mut fields = Fields::default();
+        for (index, ip, state, offset) in [(0, "10.0.0.2", "online", 140), (1, "::1", "wait", 0)] {
+            fields.add_group("slave", index, |parts| {
+                parts.add("ip", ip);
+                parts.add("port", 6379 + index);
+                parts.add("state", state);
+                parts.add("offset", offset);
+                parts.add("lag", 1);
+            });
+        }
+        let text = written(&fields);
+        let labels = "{slave_ip=\"10.0.0.2\",slave_port=\"6379\",slave_state=\"online\"}";
+        assert!(
+            text.contains(&format!("redis_connected_slave_offset_bytes{labels} 140\n")),
+            "{text}"
+        );
+        assert!(text.contains(&format!("redis_connected_slave_lag_seconds{labels} 1\n")), "{text}");
+        assert_eq!(text.matches("slave_port=\"6380\"").count(), 2);
+        assert!(!text.contains("master_link_up"));
+    }
+
+    #[test]
+    fn a_replica_shows_its_primary() {
+        let mut fields = Fields::default();
+        fields.add("master_host", "10.0.0.1");
+        fields.add("master_port", 6379);
+        fields.add("master_link_status", Value::Status(false, "down"));
+        fields.add("slave_read_only", true);
+        let text = written(&fields);
+        let labels = "master_host=\"10.0.0.1\",master_port=\"6379\"";
+        assert!(text.contains(&format!("redis_master_link_up{{{labels}}} 0\n")), "{text}");
+        assert!(text.contains(&format!("redis_slave_info{{{labels},read_only=\"1\"}} 1\n")));
+    }
+}

@@ -1,0 +1,135 @@
+//! Checks for system settings that are bad for a node. The program logs them at its start.
+//! `--check-system` prints them.
+
+use std::fs;
+use std::path::Path;
+
+use base::io::clock;
+use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::TimeValLike;
+use node::config::{Config, MaxMemory};
+
+const CLOCK_SOURCES: &str = "/sys/devices/system/clocksource/clocksource0";
+const HUGE_PAGES: &str = "/sys/kernel/mm/transparent_hugepage/enabled";
+const OVERCOMMIT: &str = "/proc/sys/vm/overcommit_memory";
+const SOMAXCONN: &str = "/proc/sys/net/core/somaxconn";
+
+/// Duration of the test that reads the clock.
+const CLOCK_TEST_US: u64 = 50_000;
+/// A smaller `maxmemory` is probably a mistake.
+const MAXMEMORY_MIN: u64 = 1 << 20;
+
+/// The result of a check: no problem, or a text with the problem and its solution. None if the
+/// system does not provide the setting.
+type Outcome = Option<Result<(), String>>;
+type Check = fn() -> Outcome;
+
+/// The checks of `--check-system`, with the names that Redis prints.
+const CHECKS: [(&str, Check); 4] = [
+    ("slow-clocksource", slow_clock),
+    ("xen-clocksource", xen_clock),
+    ("overcommit", overcommit),
+    ("THP", huge_pages),
+];
+
+/// `--check-system`: prints the result of each check. Returns false if there is a problem.
+pub fn print() -> bool {
+    let mut fine = true;
+    for (name, check) in CHECKS {
+        match check() {
+            None => println!("[{name}]...skipped"),
+            Some(Ok(())) => println!("[{name}]...OK"),
+            Some(Err(words)) => {
+                println!("[{name}]...WARNING:\n{words}");
+                fine = false;
+            }
+        }
+    }
+    fine
+}
+
+/// Logs warnings at the start. `huge_pages_off`: huge pages are disabled for this process.
+pub fn warn(config: &Config, huge_pages_off: bool) {
+    let pages = if huge_pages_off { None } else { huge_pages() };
+    let outcomes = [overcommit(), pages, xen_clock(), backlog(config), small_maxmemory(config)];
+    for words in outcomes.into_iter().flatten().filter_map(Result::err) {
+        log::warn!("WARNING {words}");
+    }
+}
+
+fn read(path: impl AsRef<Path>) -> Option<String> {
+    Some(fs::read_to_string(path).ok()?.trim().to_owned())
+}
+
+fn fault_if(fault: bool, words: impl FnOnce() -> String) -> Outcome {
+    Some(if fault { Err(words()) } else { Ok(()) })
+}
+
+/// Checks whether reading the clock needs a system call. This would slow down each turn of the
+/// event loop.
+fn slow_clock() -> Outcome {
+    let times = || {
+        let usage = getrusage(UsageWho::RUSAGE_THREAD).ok()?;
+        Some((usage.system_time().num_microseconds(), usage.user_time().num_microseconds()))
+    };
+    let (system, user) = times()?;
+    let end = clock::unix_us() + CLOCK_TEST_US;
+    while clock::unix_us() < end {}
+    let (system_after, user_after) = times()?;
+    let (system, user) = (system_after - system, user_after - user);
+    fault_if(system * 10 > system + user, || {
+        let source = |name| read(Path::new(CLOCK_SOURCES).join(name)).unwrap_or_default();
+        format!(
+            "Reading the clock is slow, which slows every request down. Clock source: {}. \
+             Available: {}. If tsc is available, run 'echo tsc > {CLOCK_SOURCES}/\
+             current_clocksource' as root, and set the kernel parameter 'clocksource=tsc'.",
+            source("current_clocksource"),
+            source("available_clocksource")
+        )
+    })
+}
+
+fn xen_clock() -> Outcome {
+    let source = read(Path::new(CLOCK_SOURCES).join("current_clocksource"))?;
+    fault_if(source == "xen", || {
+        "The clock source 'xen' may be slow. Run this program with --check-system to find out."
+            .to_owned()
+    })
+}
+
+/// With the value 2, the kernel refuses memory that it cannot guarantee, even if the memory is
+/// never used. The value 0 is no problem, because snapshots need no fork.
+fn overcommit() -> Outcome {
+    fault_if(read(OVERCOMMIT)? == "2", || {
+        "Memory overcommit is off: allocations may fail although memory is free. Add \
+         'vm.overcommit_memory = 1' to /etc/sysctl.conf, and run 'sysctl vm.overcommit_memory=1'."
+            .to_owned()
+    })
+}
+
+fn huge_pages() -> Outcome {
+    fault_if(read(HUGE_PAGES)?.contains("[always]"), || {
+        format!(
+            "Transparent huge pages are enabled for all programs. They cost latency and memory. \
+             Run 'echo madvise > {HUGE_PAGES}' as root, also after each boot, and restart."
+        )
+    })
+}
+
+fn backlog(config: &Config) -> Outcome {
+    let most = read(SOMAXCONN)?.parse::<u32>().ok()?;
+    fault_if(most < config.tcp_backlog, || {
+        format!(
+            "The TCP backlog setting of {} cannot be enforced because {SOMAXCONN} is set to the \
+             lower value of {most}.",
+            config.tcp_backlog
+        )
+    })
+}
+
+fn small_maxmemory(config: &Config) -> Outcome {
+    let MaxMemory::Bytes(bytes) = config.maxmemory else { return None };
+    fault_if((1..MAXMEMORY_MIN).contains(&bytes), || {
+        format!("maxmemory is only {bytes} bytes. Is a unit missing?")
+    })
+}

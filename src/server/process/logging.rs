@@ -1,0 +1,308 @@
+//! The server log in the formats of Redis and Valkey, written with the crates `log` and env_logger.
+//! The node opens the log file for every line, so logrotate can rename the file at any time. A Rust
+//! program that embeds a node can use its own logger instead.
+//!
+//! Levels: `warn!` and `error!` are Redis's warning, `info!` is notice, `debug!` is verbose,
+//! `trace!` is debug.
+
+use std::ffi::CString;
+use std::fs::OpenOptions;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{PoisonError, RwLock};
+
+use base::io::{clock, descriptors};
+use base::text::json_string_into;
+use env_logger::fmt::Formatter;
+use log::{Level, LevelFilter, Log, Metadata, Record};
+use nix::syslog::{Facility, LogFlags, Severity};
+use node::config::{Config, LogFormat, LogLevel, LogTimestampFormat, SyslogFacility};
+use tz::{DateTime, TimeZone, TimeZoneRef};
+
+/// Target of messages that are written without time and process id (Redis: LL_RAW).
+pub const RAW: &str = "redis_rust::raw";
+
+/// Maximum length of a message (Redis: LOG_MAX_LEN without the terminator).
+const MESSAGE_BYTES_MAX: usize = 1023;
+
+/// The state of the server log.
+struct State {
+    /// The log file. None means standard output.
+    file: RwLock<Option<PathBuf>>,
+    formats: RwLock<(LogFormat, LogTimestampFormat)>,
+    zone: TimeZone,
+    /// Id of the process that runs the node. 0 until the node starts. Lines of other processes have
+    /// the role `C`.
+    main_pid: AtomicU32,
+    is_replica: AtomicBool,
+    syslog: AtomicBool,
+}
+
+static STATE: OnceLock<State> = OnceLock::new();
+
+impl State {
+    fn new() -> Self {
+        State {
+            file: RwLock::new(None),
+            formats: RwLock::new((LogFormat::Legacy, LogTimestampFormat::Legacy)),
+            zone: local_zone(),
+            main_pid: AtomicU32::new(0),
+            is_replica: AtomicBool::new(false),
+            syslog: AtomicBool::new(false),
+        }
+    }
+
+    /// The role of a process, as a letter and as a word.
+    fn role(&self, pid: u32) -> (char, &'static str) {
+        if pid != self.main_pid.load(Ordering::Relaxed) {
+            ('C', "RDB/AOF")
+        } else if self.is_replica.load(Ordering::Relaxed) {
+            ('S', "replica")
+        } else {
+            ('M', "primary")
+        }
+    }
+}
+
+/// The time zone that the variable TZ names, or the zone of the system. UTC if it cannot be read.
+fn local_zone() -> TimeZone {
+    let named = std::env::var("TZ").map(|name| TimeZone::from_posix_tz(&name));
+    named.unwrap_or_else(|_| TimeZone::local()).unwrap_or_else(|_| TimeZone::utc())
+}
+
+fn show_time(format: LogTimestampFormat, zone: &TimeZone, unix_us: u64) -> String {
+    const MONTHS: [&str; 12] =
+        ["Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec"];
+    let (seconds, ms) = ((unix_us / 1_000_000) as i64, unix_us / 1000 % 1000);
+    // The file of a zone may have no rule for this time.
+    let in_zone = |zone| DateTime::from_timespec(seconds, 0, zone);
+    let Ok(time) = in_zone(zone.as_ref()).or_else(|_| in_zone(TimeZoneRef::utc())) else {
+        return format!("{seconds}.{ms:03}");
+    };
+    let (day, month, year) = (time.month_day(), time.month(), time.year());
+    let clock = format!("{:02}:{:02}:{:02}.{ms:03}", time.hour(), time.minute(), time.second());
+    match format {
+        LogTimestampFormat::Legacy => {
+            format!("{day:02} {} {year} {clock}", MONTHS[usize::from(month) - 1])
+        }
+        LogTimestampFormat::Iso8601 => {
+            let ahead = time.local_time_type().ut_offset() / 60;
+            let (sign, minutes) = (if ahead < 0 { '-' } else { '+' }, ahead.abs());
+            format!(
+                "{year}-{month:02}-{day:02}T{clock}{sign}{:02}:{:02}",
+                minutes / 60,
+                minutes % 60
+            )
+        }
+        LogTimestampFormat::Milliseconds => (unix_us / 1000).to_string(),
+    }
+}
+
+/// Starts the server log if the process has no logger yet.
+pub fn init(config: &Config) {
+    let lines = env_logger::Builder::new()
+        .filter_module("redis_rust", LevelFilter::Trace)
+        .target(env_logger::Target::Pipe(Box::new(Sink)))
+        .format(write_line)
+        .build();
+    if log::set_boxed_logger(Box::new(RedisLog { lines })).is_ok() {
+        let _ = STATE.set(State::new());
+        if config.syslog_enabled {
+            open_syslog(config);
+        }
+        configure(config);
+    }
+}
+
+/// Applies the configuration: the style, the log file and the replica role.
+pub fn configure(config: &Config) {
+    let Some(state) = STATE.get() else { return };
+    let file = (!config.logfile.is_empty()).then(|| config.path(&config.logfile));
+    *state.file.write().unwrap_or_else(PoisonError::into_inner) = file;
+    state.is_replica.store(config.replicaof.is_some(), Ordering::Relaxed);
+    set_style(config);
+}
+
+/// Sets the formats, and the lowest level that is logged. Does nothing if the program uses its own
+/// logger.
+pub fn set_style(config: &Config) {
+    let Some(state) = STATE.get() else { return };
+    *state.formats.write().unwrap_or_else(PoisonError::into_inner) =
+        (config.log_format, config.log_timestamp_format);
+    log::set_max_level(match config.loglevel {
+        LogLevel::Debug => LevelFilter::Trace,
+        LogLevel::Verbose => LevelFilter::Debug,
+        LogLevel::Notice => LevelFilter::Info,
+        LogLevel::Warning => LevelFilter::Warn,
+        LogLevel::Nothing => LevelFilter::Off,
+    });
+}
+
+/// Sets the role in log lines to `S` (replica) or `M`.
+pub fn set_replica(is_replica: bool) {
+    if let Some(state) = STATE.get() {
+        state.is_replica.store(is_replica, Ordering::Relaxed);
+    }
+}
+
+/// Marks this process as the node's process. Its lines then have the role `M` or `S` instead of
+/// `C`.
+pub fn set_main_process() {
+    if let Some(state) = STATE.get() {
+        state.main_pid.store(std::process::id(), Ordering::Relaxed);
+    }
+}
+
+/// Logs a message from the configuration parser.
+pub fn note(note: &node::config::Note) {
+    let level = match note.level {
+        LogLevel::Debug => Level::Trace,
+        LogLevel::Verbose => Level::Debug,
+        LogLevel::Notice => Level::Info,
+        LogLevel::Warning | LogLevel::Nothing => Level::Warn,
+    };
+    log::log!(level, "{}", note.text);
+}
+
+struct RedisLog {
+    lines: env_logger::Logger,
+}
+
+impl Log for RedisLog {
+    fn enabled(&self, metadata: &Metadata<'_>) -> bool {
+        self.lines.enabled(metadata)
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        if !self.lines.matches(record) {
+            return;
+        }
+        self.lines.log(record);
+        if STATE.get().is_some_and(|state| state.syslog.load(Ordering::Relaxed)) {
+            // Syslog takes C strings, so a message with a NUL byte is not sent.
+            let _ = nix::syslog::syslog(severity(record.level()), &record.args().to_string());
+        }
+    }
+
+    fn flush(&self) {
+        self.lines.flush();
+    }
+}
+
+fn write_line(out: &mut Formatter, record: &Record<'_>) -> io::Result<()> {
+    let message = record.args().to_string();
+    if record.target() == RAW {
+        return out.write_all(message.as_bytes());
+    }
+    let message = &message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)];
+    let pid = std::process::id();
+    let Some(state) = STATE.get() else { return Ok(()) };
+    let (format, time_format) = *state.formats.read().unwrap_or_else(PoisonError::into_inner);
+    let time = show_time(time_format, &state.zone, clock::unix_us());
+    let ((letter, role), (mark, level)) = (state.role(pid), level_names(record.level()));
+    match format {
+        LogFormat::Legacy => writeln!(out, "{pid}:{letter} {time} {mark} {message}"),
+        LogFormat::Logfmt => {
+            // A backslash at the end of the message would otherwise escape the closing quote.
+            let text = message.replace('\\', r"\\").replace('"', "'").replace(['\r', '\n'], " ");
+            writeln!(
+                out,
+                r#"pid={pid} role={role} timestamp="{time}" level={level} message="{text}""#
+            )
+        }
+        LogFormat::Json => {
+            let mut text = Vec::new();
+            json_string_into(&mut text, message.as_bytes());
+            write!(out, r#"{{"pid":{pid},"role":"{role}","timestamp":"{time}","#)?;
+            writeln!(out, r#""level":"{level}","message":{}}}"#, String::from_utf8_lossy(&text))
+        }
+    }
+}
+
+/// A level as a sign and as a word. Valkey's word for `verbose` is `info`.
+fn level_names(level: Level) -> (char, &'static str) {
+    match level {
+        Level::Error | Level::Warn => ('#', "warning"),
+        Level::Info => ('*', "notice"),
+        Level::Debug => ('-', "info"),
+        Level::Trace => ('.', "debug"),
+    }
+}
+
+fn severity(level: Level) -> Severity {
+    match level {
+        Level::Error | Level::Warn => Severity::LOG_WARNING,
+        Level::Info => Severity::LOG_NOTICE,
+        Level::Debug => Severity::LOG_INFO,
+        Level::Trace => Severity::LOG_DEBUG,
+    }
+}
+
+fn open_syslog(config: &Config) {
+    let facility = match config.syslog_facility {
+        SyslogFacility::User => Facility::LOG_USER,
+        SyslogFacility::Local0 => Facility::LOG_LOCAL0,
+        SyslogFacility::Local1 => Facility::LOG_LOCAL1,
+        SyslogFacility::Local2 => Facility::LOG_LOCAL2,
+        SyslogFacility::Local3 => Facility::LOG_LOCAL3,
+        SyslogFacility::Local4 => Facility::LOG_LOCAL4,
+        SyslogFacility::Local5 => Facility::LOG_LOCAL5,
+        SyslogFacility::Local6 => Facility::LOG_LOCAL6,
+        SyslogFacility::Local7 => Facility::LOG_LOCAL7,
+    };
+    let flags = LogFlags::LOG_PID | LogFlags::LOG_NDELAY;
+    // The C library keeps this pointer until the process ends.
+    let ident = CString::new(config.syslog_ident.clone()).unwrap_or_default();
+    let ident: &'static _ = Box::leak(ident.into_boxed_c_str());
+    let opened = nix::syslog::openlog(Some(ident), flags, facility);
+    if let Some(state) = STATE.get() {
+        state.syslog.store(opened.is_ok(), Ordering::Relaxed);
+    }
+}
+
+fn append(path: &Path, line: &[u8]) -> io::Result<()> {
+    let mut file = descriptors::open(path, OpenOptions::new().append(true).create(true))?;
+    file.write_all(line)?;
+    drop(file);
+    descriptors::keep_spare();
+    Ok(())
+}
+
+/// Writes complete lines. If the file cannot be opened, the lines are lost, as in Redis.
+struct Sink;
+
+impl Write for Sink {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let Some(state) = STATE.get() else { return Ok(line.len()) };
+        let file = state.file.read().unwrap_or_else(PoisonError::into_inner);
+        let written = match &*file {
+            None => {
+                let mut stdout = io::stdout().lock();
+                stdout.write_all(line).and_then(|()| stdout.flush())
+            }
+            Some(path) => append(path, line),
+        };
+        // An error of the server log cannot be logged.
+        let _ = written;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_local() {
+        let zone = TimeZone::from_posix_tz("CET-1CEST,M3.5.0,M10.5.0/3").unwrap();
+        let legacy = |unix_us| show_time(LogTimestampFormat::Legacy, &zone, unix_us);
+        assert_eq!(legacy(1_704_063_600_010_999), "01 Jan 2024 00:00:00.010");
+        assert_eq!(legacy(1_719_792_000_000_000), "01 Jul 2024 02:00:00.000");
+    }
+}

@@ -1,0 +1,172 @@
+//! The real process and its machine. A node reads and changes both only through [`Process`]. A
+//! simulated node has no `Process`: its system figures stay 0, and nothing limits its memory.
+//!
+//! Several embedded nodes may share a process. Only a node with [`Process::handle_signals`] owns
+//! the process: it reacts to signals (`signals`) and writes crash reports (`crash`).
+//!
+//! `system` and `cgroup` read figures. Before a node exists, the program calls `title`, `logging`,
+//! `checks` and `daemon` itself. `entrypoint` starts the program in a container.
+
+mod banner;
+mod cgroup;
+pub mod checks;
+pub mod crash;
+pub mod daemon;
+pub mod entrypoint;
+pub mod logging;
+mod oom_score;
+mod signals;
+mod system;
+pub mod title;
+mod watchdog;
+
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::process::Command;
+
+use base::io::crash_stack::CrashStack;
+use base::io::net::{Registry, Token};
+use base::io::{descriptors, tuning};
+use base::limits::FREE_PAGES_KEPT_MS;
+use base::{alloc, redact};
+use node::config::{Apply, Config, Supervised};
+use node::core::Core;
+use node::memory::Budget;
+use node::observe::system::System;
+pub use signals::Signals;
+
+/// A node's access to the process that it runs in.
+pub struct Process {
+    signals: Option<Signals>,
+}
+
+impl Process {
+    /// Raises the limit of file descriptors for `maxclients`, or else lowers `maxclients`.
+    pub fn open(config: &mut Config) -> io::Result<Process> {
+        descriptors::fit_maxclients(&mut config.maxclients)?;
+        // An embedded node must not show what another node of the process hides.
+        if config.hide_user_data_from_log {
+            redact::set(true);
+        }
+        Ok(Process { signals: None })
+    }
+
+    /// Takes over the signals and panics of the whole process. A signal is an event with `token`.
+    pub fn handle_signals(
+        &mut self,
+        registry: &Registry,
+        token: Token,
+        config: &Config,
+    ) -> io::Result<()> {
+        self.signals = Some(Signals::install(registry, token)?);
+        crash::install(config);
+        Ok(())
+    }
+
+    /// `None` if the node does not own the process.
+    pub fn signals(&self) -> Option<&Signals> {
+        self.signals.as_ref()
+    }
+
+    /// Prepares the calling thread for the event loop, until the returned guard is dropped. `core`
+    /// must not move before that.
+    pub fn enter_loop(&self, core: &Core) -> impl Sized + use<> {
+        tuning::pin_thread(core.config.server_cpulist.as_deref());
+        self.apply(Apply::OomScoreAdj, &core.config);
+        self.keep_spare_descriptor();
+        let unmapping = alloc::defer_unmapping();
+        alloc::keep_free_pages_for(FREE_PAGES_KEPT_MS);
+        self.apply(Apply::JemallocBgThread, &core.config);
+        let stack = CrashStack::of_this_thread();
+        (self.signals.is_some().then(|| crash::watch(core)), stack, unmapping)
+    }
+
+    /// Applies the part of a changed directive that concerns the process. Returns whether that
+    /// succeeded.
+    pub fn apply(&self, change: Apply, config: &Config) -> bool {
+        match change {
+            Apply::MaxClients => return self.fit_clients(config).is_ok(),
+            Apply::OomScoreAdj => return oom_score::adjust(config),
+            Apply::JemallocBgThread => _ = alloc::set_background_thread(config.jemalloc_bg_thread),
+            Apply::Log => logging::set_style(config),
+            Apply::HideUserData => redact::set(config.hide_user_data_from_log),
+            Apply::Dir => logging::configure(config),
+            Apply::CrashLog => crash::set_enabled(config.crash_log_enabled),
+            Apply::Watchdog if self.signals.is_some() => watchdog::restart(config),
+            Apply::ProcTitle => daemon::show_title(config),
+            _ => {}
+        }
+        true
+    }
+
+    /// Raises the limit of file descriptors for `maxclients`. The error is the number of clients
+    /// that the system allows.
+    pub fn fit_clients(&self, config: &Config) -> Result<(), u64> {
+        descriptors::raise_for(config.maxclients)
+    }
+
+    /// The score for the out-of-memory killer and the server log both depend on the role.
+    pub fn on_role_change(&self, config: &Config, is_replica: bool) {
+        self.apply(Apply::OomScoreAdj, config);
+        logging::set_replica(is_replica);
+    }
+
+    /// Reserves a descriptor, so that the node can save even if clients take all others.
+    pub fn keep_spare_descriptor(&self) {
+        descriptors::keep_spare();
+    }
+
+    /// Reads the figures of the process. This is too slow for a command.
+    pub fn sample(&self) -> System {
+        system::sample()
+    }
+
+    /// Reads how much memory the process may have. `system` is a recent sample.
+    pub fn budget(&self, system: &System) -> Budget {
+        cgroup::read_below(Path::new("/"), system.facts.total_memory_bytes, system.rss_bytes as u64)
+    }
+
+    /// The path of the running program, or an empty text if it is unknown.
+    pub fn executable(&self) -> String {
+        std::env::current_exe().map_or(String::new(), |path| path.display().to_string())
+    }
+
+    /// Logs the mode, the port and the limit of memory.
+    pub fn announce(&self, core: &Core) {
+        banner::log_mode(&core.config);
+        // An embedded node shares the memory with its program, so its limit says little.
+        if self.signals.is_some() {
+            banner::log_memory(core, self.budget(&core.stats.system));
+        }
+    }
+
+    /// Tells systemd of a new state if it supervises the process. `message` has the format of
+    /// sd_notify(3).
+    pub fn notify(&self, config: &Config, message: &str) {
+        if config.supervised == Supervised::Systemd {
+            daemon::notify_systemd(message);
+        }
+    }
+
+    /// The command that has started this process. `None` for an embedded node.
+    pub fn command(&self, config: &Config) -> Option<Command> {
+        let (_, args) = config.startup.argv.split_first()?;
+        let mut program = Command::new(&config.startup.executable);
+        program.args(args.iter().map(|arg| OsStr::from_bytes(arg)));
+        // Arguments may name files relative to the directory of the first start.
+        program.current_dir(&config.startup.directory);
+        Some(program)
+    }
+
+    /// Stops the watchdog. Its timer would outlive an `exec`, but its handler would not.
+    pub fn stop_watchdog(&self) {
+        watchdog::stop();
+    }
+
+    /// Crashes the process with SIGSEGV.
+    pub fn segfault(&self) {
+        crash::segfault();
+    }
+}

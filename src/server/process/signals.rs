@@ -1,0 +1,111 @@
+//! Handles SIGTERM and SIGINT: a signal writes a byte to a pipe that the event loop polls. A second
+//! SIGINT ends the process at once. SIGHUP, which a terminal sends when it closes, is ignored.
+//! SIGXFSZ is ignored too, so that a write beyond `ulimit -f` only fails. `crash` handles the
+//! signals of crashes.
+
+use std::io::{self, Read};
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use base::io::net::{Registry, Token};
+use nix::sys::signal::{SigSet, Signal};
+use node::config::{Config, ShutdownFlags};
+use node::core::ShutdownOptions;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM, SIGXFSZ};
+use signal_hook::flag;
+use signal_hook::low_level::pipe;
+
+/// The reading end of the pipe, and flags for the received signals.
+pub struct Signals {
+    pipe: UnixStream,
+    terminate: Arc<AtomicBool>,
+    interrupt: Arc<AtomicBool>,
+    /// Whether the next SIGINT ends the process at once.
+    lethal: Arc<AtomicBool>,
+}
+
+impl Signals {
+    /// Keeps SIGTERM pending until [`Signals::unblock`], also through an exec. The kernel drops a
+    /// signal for process 1 that has no handler yet. So a container that is stopped while it starts
+    /// would serve until SIGKILL, and end without a handover.
+    pub fn block_in_container() {
+        if std::process::id() == 1 {
+            // The call fails only with invalid arguments.
+            let _ = SigSet::from(Signal::SIGTERM).thread_block();
+        }
+    }
+
+    /// Call this when SIGTERM has its handler.
+    pub fn unblock() -> io::Result<()> {
+        Ok(SigSet::from(Signal::SIGTERM).thread_unblock()?)
+    }
+
+    /// Installs the signal handlers for the whole process.
+    pub(super) fn install(registry: &Registry, token: Token) -> io::Result<Self> {
+        let (read, write) = UnixStream::pair()?;
+        read.set_nonblocking(true)?;
+        registry.register_readable(&read, token)?;
+        let signals = Signals {
+            pipe: read,
+            terminate: Arc::default(),
+            interrupt: Arc::default(),
+            lethal: Arc::default(),
+        };
+        // Handlers run in this order. The first SIGINT finds `lethal` unset and sets it. The second
+        // SIGINT finds `lethal` set and exits.
+        flag::register_conditional_shutdown(SIGINT, 1, signals.lethal.clone())?;
+        flag::register(SIGINT, signals.lethal.clone())?;
+        flag::register(SIGINT, signals.interrupt.clone())?;
+        flag::register(SIGTERM, signals.terminate.clone())?;
+        // A handler that only sets an unused flag ignores the signal.
+        for ignored in [SIGHUP, SIGXFSZ] {
+            flag::register(ignored, Arc::default())?;
+        }
+        let write: std::os::fd::OwnedFd = write.into();
+        pipe::register(SIGINT, write.try_clone()?)?;
+        pipe::register(SIGTERM, write)?;
+        Signals::unblock()?;
+        Ok(signals)
+    }
+
+    /// Call this before the last snapshot is written. From then on, SIGINT only sets the returned
+    /// flag, so that the writer can remove its file before the process ends.
+    pub fn begin_last_save(&self) -> Arc<AtomicBool> {
+        self.lethal.store(false, Ordering::Relaxed);
+        self.interrupt.store(false, Ordering::Relaxed);
+        self.interrupt.clone()
+    }
+
+    /// Empties the pipe. Returns the shutdown that a signal demands, if one has arrived.
+    pub fn receive(&self, config: &Config) -> Option<ShutdownOptions> {
+        while matches!((&self.pipe).read(&mut [0; 64]), Ok(1..)) {}
+        if self.interrupt.load(Ordering::Relaxed) {
+            Some(Signals::shutdown_for("SIGINT", config.shutdown_on_sigint))
+        } else if self.terminate.load(Ordering::Relaxed) {
+            Some(Signals::shutdown_for("SIGTERM", config.shutdown_on_sigterm))
+        } else {
+            None
+        }
+    }
+
+    /// Logs a signal, and returns the shutdown that the signal's directive demands.
+    pub fn shutdown_for(name: &str, flags: ShutdownFlags) -> ShutdownOptions {
+        log::warn!("Received {name} scheduling shutdown...");
+        ShutdownOptions {
+            save: flags.contains(ShutdownFlags::SAVE),
+            nosave: flags.contains(ShutdownFlags::NOSAVE),
+            now: flags.contains(ShutdownFlags::NOW),
+            force: flags.contains(ShutdownFlags::FORCE),
+            safe: flags.contains(ShutdownFlags::SAFE),
+            failover: flags.contains(ShutdownFlags::FAILOVER),
+        }
+    }
+
+    /// Forgets the received signals, so that the next signal tries the shutdown again.
+    pub fn reset(&self) {
+        for flag in [&self.lethal, &self.interrupt, &self.terminate] {
+            flag.store(false, Ordering::Relaxed);
+        }
+    }
+}

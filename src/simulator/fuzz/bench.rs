@@ -1,0 +1,156 @@
+//! A node without sockets, and the checks of its values.
+
+use std::sync::LazyLock;
+
+use base::alloc;
+use base::numbers::parse_i64;
+use base::resp::OwnedArgs;
+use base::rng::Rng;
+use node::clients::client::ClientFlags;
+use node::clients::{Client, ClientId};
+use node::config::Config;
+use node::core::{Core, Now};
+use node::dispatch::{Table, execute};
+
+use super::{parts, traffic};
+
+/// The maximum memory for a value, per byte of its payload. Three compressed bytes can expand to
+/// 264 bytes. Each of these bytes can become an entry of a table.
+const COST_PER_BYTE: u64 = 4000;
+const COST_MIN: u64 = 512 << 10;
+
+pub const OK: &[u8] = b"+OK\r\n";
+
+pub static CONFIG: LazyLock<Config> = LazyLock::new(|| {
+    let config = Config::default().set("enable-debug-command", "yes").unwrap();
+    config.set("skip-unsupported-keys", "yes").unwrap()
+});
+
+pub fn table() -> &'static Table {
+    commands::table(&CONFIG).unwrap()
+}
+
+/// Checks that `read` allocates in proportion to the size of `input`.
+pub fn with_bounded_memory<T>(input: &[u8], read: impl FnOnce() -> T) -> T {
+    let before = alloc::thread_allocated();
+    let result = read();
+    let cost = alloc::thread_allocated() - before;
+    assert!(cost <= COST_MIN + input.len() as u64 * COST_PER_BYTE, "{cost} bytes of memory");
+    result
+}
+
+/// The bulk strings of a reply, at any depth.
+pub fn strings(mut reply: &[u8]) -> Vec<Vec<u8>> {
+    let mut found = Vec::new();
+    while !reply.is_empty() {
+        let line;
+        [line, reply] = parts(reply, b"\r\n");
+        if let Some(length @ 0..) = line.strip_prefix(b"$").and_then(parse_i64) {
+            found.push(reply.split_off(..length as usize).expect("a whole string").to_vec());
+        }
+    }
+    found
+}
+
+pub struct Bench {
+    pub core: Core,
+    client: Client,
+}
+
+impl Bench {
+    pub fn new() -> Bench {
+        let now = Now::at(1_700_000_000_000_000);
+        let mut core = Core::new(CONFIG.clone(), table().full_names(), now);
+        core.rng = Rng::seeded(1);
+        core.keyspace.seed(1);
+        let mut client = Client::new(ClientId(1), 0, 0);
+        client.flags |= ClientFlags::AUTHENTICATED;
+        Bench { core, client }
+    }
+
+    /// Lets short inputs reach the encodings of big values.
+    pub fn lower_limits(&mut self) {
+        let config = &mut self.core.config;
+        (config.list_max_listpack_size, config.list_compress_depth) = (2, 1);
+        (config.set_max_intset_entries, config.set_max_listpack_entries) = (2, 2);
+        (config.hash_max_listpack_entries, config.zset_max_listpack_entries) = (2, 2);
+        config.stream_node_max_entries = 2;
+        self.core.configure_keyspace();
+    }
+
+    /// Runs a command, and returns its reply in RESP.
+    pub fn run(&mut self, words: &[&[u8]]) -> Vec<u8> {
+        let args = OwnedArgs::from_parts(words.iter().copied());
+        let request = execute::Request::new(&self.core, table(), args.args());
+        execute::process(&mut self.core, &mut self.client, table(), None, &request);
+        self.core.tasks.clear();
+        let reply = Vec::from_iter(self.client.reply.output.iter()).concat();
+        self.client.reply.output.clear();
+        reply
+    }
+
+    /// Runs a command whose arguments contain no spaces.
+    pub fn line(&mut self, line: &str) -> Vec<u8> {
+        self.run(&Vec::from_iter(line.split(' ').map(str::as_bytes)))
+    }
+
+    pub fn dump(&mut self, key: &[u8]) -> Option<Vec<u8>> {
+        strings(&self.run(&[b"DUMP", key])).pop()
+    }
+
+    pub fn restore(&mut self, key: &[u8], payload: &[u8]) -> Vec<u8> {
+        self.run(&[b"RESTORE", key, b"0", payload, b"REPLACE"])
+    }
+
+    /// Checks that RESTORE creates the same value from the payload of DUMP.
+    fn check_round_trip(&mut self, key: &[u8]) {
+        self.run(&[b"PERSIST", key]);
+        // This removes the expired fields of a hash.
+        self.run(&[b"HGETALL", key]);
+        let Some(payload) = self.dump(key) else { return };
+        let digest = self.run(&[b"DEBUG", b"DIGEST-VALUE", key]);
+        assert!(digest.starts_with(b"*1"), "{}", digest.escape_ascii());
+        assert!(self.restore(b"copy", &payload) == OK, "refused: {}", payload.escape_ascii());
+        assert!(self.line("DEBUG DIGEST-VALUE copy") == digest, "{}", payload.escape_ascii());
+    }
+
+    pub fn check_all_keys(&mut self) {
+        for key in strings(&self.line("KEYS *")) {
+            self.check_round_trip(&key);
+        }
+    }
+
+    /// Reads, edits and empties the key `k`. Each byte of `edits` chooses a command, or none.
+    pub fn use_value(&mut self, edits: &[u8]) {
+        // This limits the next layer of a Bloom filter.
+        self.core.config.proto_max_bulk_len = 1 << 20;
+        let kind = self.line("TYPE k");
+        let traffic = traffic::of(&kind).unwrap_or_else(|| panic!("{}", kind.escape_ascii()));
+        for read in traffic.reads {
+            self.line(read);
+        }
+        // All fields of a hash may have expired.
+        assert!(self.line("TYPE k") == kind || kind == b"+hash\r\n");
+        self.check_round_trip(b"k");
+        for edit in edits.iter().filter_map(|choice| choice.checked_sub(1)) {
+            self.line(traffic.edits[usize::from(edit) % traffic.edits.len()]);
+        }
+        self.check_round_trip(b"k");
+        if let Some((list, remove)) = traffic.removal {
+            for name in strings(&self.line(list)) {
+                let words = remove.split(' ').map(str::as_bytes).chain([&name[..]]);
+                assert_eq!(self.run(&Vec::from_iter(words)), b":1\r\n", "{remove}");
+            }
+            assert_eq!(self.line("EXISTS k"), b":0\r\n");
+        } else if kind == b"+stream\r\n" {
+            self.empty_stream();
+        }
+    }
+
+    fn empty_stream(&mut self) {
+        while let Some(id) = strings(&self.line("XRANGE k - + COUNT 1")).first() {
+            assert_eq!(self.run(&[b"XDEL", b"k", id]), b":1\r\n");
+        }
+        assert_eq!(self.line("XLEN k"), b":0\r\n");
+    }
+}

@@ -1,0 +1,119 @@
+//! The fuzz targets. A target gives any bytes to a part of the node, and panics if the part breaks
+//! a promise. `.ci/fuzz` runs the targets under libFuzzer. `cargo test` runs each one on its seeds,
+//! which include the files of `tests/data/fuzz/TARGET`. A finding is kept there.
+//!
+//! A target repairs lengths, checksums and signatures, so that the fuzzer gets past them.
+
+mod aof;
+mod backup;
+mod bench;
+mod bus;
+mod certificates;
+mod forger;
+mod graphs;
+mod lua;
+mod rdb;
+mod replies;
+mod requests;
+mod search;
+mod shared;
+mod traffic;
+mod types;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+type Seeds = Vec<Vec<u8>>;
+
+/// A function for the fuzzer, with the inputs to start from.
+pub struct Target {
+    /// The argument of `.ci/fuzz`.
+    pub name: &'static str,
+    /// Returns whether the node has accepted the input.
+    pub run: fn(&[u8]) -> bool,
+    seeds: fn() -> Seeds,
+}
+
+impl Target {
+    /// Valid inputs, and former findings.
+    pub fn seeds(&self) -> Seeds {
+        let kept = format!("fuzz/{}", self.name);
+        [(self.seeds)(), if data(&kept).exists() { files(&kept) } else { Vec::new() }].concat()
+    }
+}
+
+macro_rules! targets {
+    ($($file:ident::$name:ident from $seeds:path,)*) => {
+        /// All targets.
+        pub const TARGETS: &[Target] =
+            &[$(Target { name: stringify!($name), run: $file::$name, seeds: $seeds }),*];
+
+        $(#[test]
+        fn $name() {
+            run_seeds(stringify!($name));
+        })*
+    };
+}
+
+targets! {
+    requests::requests from requests::request_seeds,
+    requests::commands from requests::command_seeds,
+    replies::replies from replies::seeds,
+    rdb::restore from rdb::restore_seeds,
+    rdb::rdb from rdb::file_seeds,
+    aof::aof from aof::seeds,
+    backup::backup from backup::seeds,
+    bus::packets from bus::packet_seeds,
+    bus::cluster from bus::cluster_seeds,
+    bus::nodes_conf from bus::file_seeds,
+    shared::shared_items from shared::seeds,
+    search::search from search::seeds,
+    graphs::graphs from graphs::seeds,
+    certificates::certificates from Vec::new,
+    lua::cjson from lua::cjson_seeds,
+    lua::cmsgpack from lua::cmsgpack_seeds,
+    lua::patterns from lua::pattern_seeds,
+    types::json_text from types::text_seeds,
+    types::json_paths from types::path_seeds,
+    types::bloom_chunks from types::chunk_seeds,
+    types::vector_filters from types::filter_seeds,
+}
+
+#[cfg(test)]
+fn run_seeds(name: &str) {
+    let target = TARGETS.iter().find(|target| target.name == name).expect("a target");
+    let (seeds, mut accepted) = (target.seeds(), 0);
+    for seed in &seeds {
+        let outcome = std::panic::catch_unwind(|| (target.run)(seed));
+        accepted += usize::from(outcome.unwrap_or_else(|_| panic!("{}", seed.escape_ascii())));
+    }
+    // Refused seeds would keep the fuzzer at the surface.
+    assert!(accepted * 3 > seeds.len() * 2, "{accepted} of {} seeds are accepted", seeds.len());
+}
+
+fn data(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data").join(path)
+}
+
+/// Reads a file of `tests/data`.
+fn file(path: &str) -> Vec<u8> {
+    fs::read(data(path)).expect(path)
+}
+
+fn text(path: &str) -> String {
+    fs::read_to_string(data(path)).expect(path)
+}
+
+/// Reads all files in a folder of `tests/data`.
+fn files(folder: &str) -> Seeds {
+    let entries = fs::read_dir(data(folder)).expect(folder);
+    entries.map(|entry| fs::read(entry.unwrap().path()).unwrap()).collect()
+}
+
+/// Splits an input at the first separators. Missing parts are empty.
+fn parts<'a, const COUNT: usize>(mut input: &'a [u8], separator: &[u8]) -> [&'a [u8]; COUNT] {
+    std::array::from_fn(|index| match memchr::memmem::find(input, separator) {
+        Some(at) if index + 1 < COUNT => &input.split_off(..at + separator.len()).unwrap()[..at],
+        _ => std::mem::take(&mut input),
+    })
+}

@@ -1,0 +1,63 @@
+//! Definitions of indexes, documents, queries and aggregations.
+
+use super::Seeds;
+use super::bench::Bench;
+
+const SETUP: [&str; 6] = [
+    "FT.CREATE h SCHEMA t TEXT INDEXEMPTY g TAG INDEXMISSING n NUMERIC SORTABLE p GEO \
+     v VECTOR HNSW 6 TYPE FLOAT16 DIM 2 DISTANCE_METRIC COSINE",
+    "FT.CREATE j ON JSON SCHEMA $..t AS t TEXT $.g AS g TAG $.n AS n NUMERIC \
+     $.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2",
+    "HSET a t running,dogs.run g x,y n 1 p 13.4,52.5 v abcd",
+    "HSET b t the-Ünd-dog n -2.5e9 v 0000",
+    r#"JSON.SET c $ {"t":["dogs","cat"],"g":true,"n":[1,2.5],"v":[[0.5],[2]]}"#,
+    r#"JSON.SET d $ {"o":{"t":"run"},"g":["x",null],"v":[1e30]}"#,
+];
+
+/// Other commands could take any time.
+const ALLOWED: [&[u8]; 4] = [b"FT.", b"HSET\t", b"JSON.SET\t", b"DEL\t"];
+
+/// Each line is a command, with tabs between its arguments. They run in a transaction, because the
+/// bench has no turns.
+pub fn search(input: &[u8]) -> bool {
+    let mut bench = Bench::new();
+    bench.core.config.search_max_query_memory = 8 << 20;
+    SETUP.into_iter().for_each(|line| _ = bench.line(line));
+    let lines = input.split(|&byte| byte == b'\n').take(8);
+    let mut is_accepted = true;
+    for line in lines.filter(|line| ALLOWED.iter().any(|name| line.starts_with(name))) {
+        bench.line("MULTI");
+        bench.run(&Vec::from_iter(line.split(|&byte| byte == b'\t')));
+        let reply = bench.line("EXEC");
+        let length = base::resp::Scanner::default().scan(&reply).ok().flatten();
+        // FT.CONFIG SET replies in a task.
+        assert!(length == Some(reply.len()) || reply == b"*1\r\n", "{}", reply.escape_ascii());
+        is_accepted &= reply.starts_with(b"*1") && reply.get(4) != Some(&b'-');
+    }
+    is_accepted
+}
+
+pub fn seeds() -> Seeds {
+    let seeds = [
+        "FT.SEARCH;h;(dog|ru*) -@g:{z|*y} ~%cot% @n:[(0 +inf];WITHSCORES;SCORER;TFIDF;LIMIT;0;5",
+        "FT.SEARCH;h;@t:(\"dogs run\" w'd?g*')=>{$slop:1} | ismissing(@g) | @n>=2;DIALECT;2",
+        "FT.SEARCH;h;dog;SUMMARIZE;FRAGS;2;LEN;1;HIGHLIGHT;TAGS;<;>;SORTBY;t;DESC;WITHSORTKEYS",
+        "FT.SEARCH;h;@p:[13 52 99 km]=>[KNN 2 @v $v EF_RUNTIME 3 AS d];PARAMS;2;v;abce;INKEYS;1;a",
+        "FT.SEARCH;j;@v:[VECTOR_RANGE 9 $v]=>{$YIELD_DISTANCE_AS:d};PARAMS;2;v;0000;DIALECT;3;\
+         RETURN;4;d;$..t;AS;x",
+        "FT.AGGREGATE;h;*;GROUPBY;1;@g;REDUCE;QUANTILE;2;@n;0.5;AS;q;REDUCE;TOLIST;1;@t;\
+         REDUCE;FIRST_VALUE;3;@t;BY;@n;REDUCE;STDDEV;1;@n;SORTBY;2;@q;DESC;MAX;3",
+        "FT.AGGREGATE;h;dog;ADDSCORES;LOAD;*;APPLY;format('%s',substr(upper(@t),1,-2));AS;a;\
+         APPLY;split(timefmt(@n^2%7,'%F %T'));AS;b;FILTER;exists(@g)&&year(@n)!=2;\
+         WITHCURSOR;COUNT;1",
+        "FT.AGGREGATE;h;@g:{x};APPLY;geodistance(@p,1,2)+parsetime('1999','%Y');AS;a;\
+         APPLY;case(1,matched_terms(),dayofyear(@n));AS;b;LIMIT;0;1",
+        "FT.CREATE;i;PREFIX;1;a;FILTER;@n>0;LANGUAGE;german;SCORE_FIELD;n;STOPWORDS;1;x;SCHEMA;\
+         t;AS;u;TEXT;WEIGHT;2;g;TAG;SEPARATOR;.\nFT.ALTER;i;SCHEMA;ADD;p;GEO\nFT.INFO;i\n\
+         FT.SEARCH;i;run\nFT.DROPINDEX;i;DD",
+        "HSET;a;t;new\\ text;p;1,2;n;inf\nJSON.SET;c;$.v;[3]\nDEL;b\nFT.TAGVALS;j;g",
+        "FT.SYNUPDATE;h;s;dog;cat\nFT.ALIASADD;k;h\nFT.EXPLAIN;k;cat\nFT.DICTADD;d;dig\n\
+         FT.SPELLCHECK;k;dag;DISTANCE;2;TERMS;INCLUDE;d",
+    ];
+    seeds.map(|seed| seed.replace(';', "\t").into()).into()
+}

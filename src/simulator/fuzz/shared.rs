@@ -1,0 +1,38 @@
+//! The file of the shared items, and their values.
+
+use cluster::shared::{Shared, read_file};
+use node::config::{DIRECTIVES, Flags};
+use node::dispatch::sharing::apply;
+
+use super::Seeds;
+use super::bench::{Bench, CONFIG, table, with_bounded_memory};
+
+/// The input is the file. Libraries are not loaded, because their code need not end.
+pub fn shared_items(input: &[u8]) -> bool {
+    let Ok((node, items)) = with_bounded_memory(input, || read_file(input)) else { return false };
+    let shared = Shared::restored(items);
+    assert_eq!(&read_file(&shared.to_file(node)).expect("a valid file").1, shared.items());
+    let mut core = Bench::new().core;
+    apply::directives_at_start(shared.items(), &mut core.config);
+    for directive in DIRECTIVES.iter().filter(|it| !it.flags.contains(Flags::SHARABLE)) {
+        assert_eq!(directive.get(&core.config), directive.get(&CONFIG), "{}", directive.name);
+    }
+    apply::users_at_start(shared.items(), &mut core, table()).is_ok()
+}
+
+pub fn seeds() -> Seeds {
+    let items = [
+        ("user/app", r#"{"set":"on nopass ~a\u00ff* resetchannels -@all +get (~b &* +set)"}"#),
+        ("user/old", r#""deleted""#),
+        ("user/default", r#""forgotten""#),
+        ("directive/maxmemory-policy", r#"{"set":"allkeys-lru"}"#),
+        ("directive/client-output-buffer-limit", r#"{"set":"normal 1mb 0 0"}"#),
+        ("directive/masterauth", r#"{"set":"secret"}"#),
+    ];
+    let file = |(name, value)| {
+        let (node, version) = ("a".repeat(40), r#"{"epoch":1,"number":2}"#);
+        let item = format!(r#"{{"name":"{name}","version":{version},"value":{value}}}"#);
+        format!(r#"1 {{"node":"{node}","items":[{item}]}}"#).into()
+    };
+    items.map(file).into()
+}

@@ -1,0 +1,94 @@
+//! JSON text, JSON paths, the chunks of Bloom filters, and the filters of vector sets. The targets
+//! of `rdb.rs` get the values of these types in files.
+
+use node::json::{Document, Path};
+use serde_json::Value;
+use storage::value::Extension;
+
+use super::bench::{Bench, OK, strings, with_bounded_memory};
+use super::{Seeds, parts};
+
+const SAMPLE: &str =
+    r#"{"a":[1,-300,2.0,0.1,{"a":null,"b":true}],"s":"é\n","f":[0.5,1e99],"o":{}}"#;
+
+/// A text must keep its meaning, also when its document is rebuilt from many small commands.
+pub fn json_text(input: &[u8]) -> bool {
+    let parsed = with_bounded_memory(input, || Document::parse(input));
+    let expected = serde_json::from_slice::<Value>(input);
+    assert_eq!(parsed.is_ok(), expected.is_ok());
+    let (Ok(document), Ok(expected)) = (parsed, expected) else { return false };
+    let (text, mut bench) = (document.root().to_text(), Bench::new());
+    assert_eq!(serde_json::from_slice::<Value>(&text).unwrap(), expected);
+    document.rewrite(b"k", 64, &mut |args| assert!(!bench.run(args).starts_with(b"-")));
+    assert_eq!(strings(&bench.line("JSON.GET k")), [text]);
+    true
+}
+
+pub fn text_seeds() -> Seeds {
+    let long = format!("[{}1]", "0,".repeat(256));
+    [SAMPLE, &long, r#"{"'\"":"ééé\ud83d\ude00ééé","a":1,"a":[[]]}"#].map(Vec::from).into()
+}
+
+/// The input has a document, a line end and a path. No edit at the path may damage the document.
+pub fn json_paths(input: &[u8]) -> bool {
+    const CALLS: &str = "GET|RESP|NUMINCRBY 0.5|TOGGLE|STRAPPEND \"x\"|ARRINSERT -1 [] 2|ARRPOP 1|\
+                         ARRTRIM 1 -2|MERGE {\"a\":{\"a\":1},\"b\":null}|SET [1]|CLEAR|DEL";
+    let [text, path] = parts(input, b"\n");
+    if Path::parse(path).is_err() || Document::parse(text).is_err() {
+        return false;
+    }
+    let mut bench = Bench::new();
+    for call in CALLS.split('|').map(|call| format!("JSON.{call}")) {
+        let mut words = Vec::from_iter(call.split(' ').map(str::as_bytes));
+        words.splice(1..1, [b"k", path]);
+        assert_eq!(bench.run(&[b"JSON.SET", b"k", b"$", text]), OK);
+        bench.run(&words);
+        bench.check_all_keys();
+    }
+    true
+}
+
+pub fn path_seeds() -> Seeds {
+    let paths = [
+        "a[-1].new",
+        "$..*",
+        r"$['\u0061','f'][0,4:0:-2]",
+        "$..[?(@.b == true || !@.a && length(@) >= count($.f.*))]",
+        r"$[?match(@, '\\p{Ll}.*') || search(@, value($.s)) || @ =~ '^[a-z]']",
+    ];
+    paths.map(|path| format!("{SAMPLE}\n{path}").into()).into()
+}
+
+/// The input has a header of BF.SCANDUMP, a cursor and a chunk, with two bars between them.
+pub fn bloom_chunks(input: &[u8]) -> bool {
+    let ([header, cursor, chunk], mut bench) = (parts(input, b"||"), Bench::new());
+    bench.core.config.proto_max_bulk_len = 1 << 20;
+    let is_accepted = bench.run(&[b"BF.LOADCHUNK", b"k", b"1", header]) == OK;
+    if is_accepted {
+        bench.run(&[b"BF.LOADCHUNK", b"k", cursor, chunk]);
+        bench.use_value(&[1, 2]);
+    }
+    is_accepted
+}
+
+pub fn chunk_seeds() -> Seeds {
+    let mut bench = Bench::new();
+    bench.line("BF.INSERT k CAPACITY 1 ITEMS a b c");
+    let header = strings(&bench.line("BF.SCANDUMP k 0")).remove(0);
+    ["||5||bits", "||17||layer #2", ""].map(|chunk| [&header, chunk.as_bytes()].concat()).into()
+}
+
+/// The input has the attributes of an element, a line end, and a filter of VSIM.
+pub fn vector_filters(input: &[u8]) -> bool {
+    let ([attributes, filter], mut bench) = (parts(input, b"\n"), Bench::new());
+    bench.line("VADD k VALUES 1 1 a");
+    bench.run(&[b"VSETATTR", b"k", b"a", attributes]);
+    let search = || bench.run(&[b"VSIM", b"k", b"ELE", b"a", b"FILTER", filter]);
+    with_bounded_memory(input, search).starts_with(b"*")
+}
+
+pub fn filter_seeds() -> Seeds {
+    let filters =
+        ["0.5 in .f and not ('é' in .s)", r#".s in [1, "\"", null] || .o"#, "2 ** -1e-2 % 3 >= .a"];
+    filters.map(|filter| format!("{SAMPLE}\n{filter}").into()).into()
+}

@@ -1,0 +1,192 @@
+//! A RESP2 client on a simulated socket.
+
+use std::fmt;
+use std::io::{self, ErrorKind, IoSlice};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use base::io::net::{Poll, Stream, Token, net};
+use base::io::simulated::{self, HostId};
+use base::resp::write_command;
+use base::text::split_args;
+
+use super::{SENTINEL_PORT, address, ms, tasks};
+
+/// How long [`ask`] waits for the connection, and then for the reply.
+const PATIENCE: Duration = ms(3000);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// A status or a bulk string.
+    Text(String),
+    Error(String),
+    Integer(i64),
+    Nil,
+    Array(Vec<Reply>),
+}
+
+impl Reply {
+    /// Takes the first reply from `input`. Returns `None` if it is incomplete.
+    fn parse(input: &mut &[u8]) -> Option<Reply> {
+        let end = memchr::memmem::find(input, b"\r\n")?;
+        let (kind, line) = (input[0], String::from_utf8_lossy(&input[1..end]).into_owned());
+        *input = &input[end + 2..];
+        Some(match (kind, line.parse::<i64>()) {
+            (b'+', _) => Reply::Text(line),
+            (b'-', _) => Reply::Error(line),
+            (b':', Ok(number)) => Reply::Integer(number),
+            (b'$' | b'*', Ok(-1)) => Reply::Nil,
+            (b'*', Ok(count)) => {
+                Reply::Array((0..count).map(|_| Reply::parse(input)).collect::<Option<_>>()?)
+            }
+            (b'$', Ok(length)) => {
+                let text = &input.split_off(..length as usize + 2)?[..length as usize];
+                Reply::Text(String::from_utf8_lossy(text).into_owned())
+            }
+            _ => panic!("not a reply: {}{line}", kind as char),
+        })
+    }
+
+    /// The elements of an array, or none.
+    pub fn elements(&self) -> &[Reply] {
+        if let Reply::Array(elements) = self { elements } else { &[] }
+    }
+
+    /// The value of a field in a reply such as INFO, or an empty text.
+    pub fn field(&self, name: &str) -> &str {
+        let Reply::Text(text) = self else { return "" };
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).unwrap_or("")
+    }
+
+    pub fn is_error(&self) -> bool {
+        matches!(self, Reply::Error(_))
+    }
+}
+
+impl fmt::Display for Reply {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reply::Text(text) => write!(out, "{text}"),
+            Reply::Error(text) => write!(out, "-{text}"),
+            Reply::Integer(number) => write!(out, "{number}"),
+            Reply::Nil => write!(out, "nil"),
+            Reply::Array(elements) => {
+                let elements: Vec<String> = elements.iter().map(Reply::to_string).collect();
+                write!(out, "[{}]", elements.join(" "))
+            }
+        }
+    }
+}
+
+/// A connection of the task that has opened it. After an error it is of no further use.
+pub struct Connection {
+    stream: Stream,
+    input: Vec<u8>,
+    timeout: Duration,
+}
+
+impl Connection {
+    /// `timeout` applies to connecting, and to each later call.
+    pub async fn open(to: SocketAddr, timeout: Duration) -> io::Result<Connection> {
+        let (stream, (_, registry, _)) = (net().connect(to, None)?, Poll::open(Token(0))?);
+        stream.register(&registry, Token(1))?;
+        within(timeout, || stream.is_connected().map(|is_done| is_done.then_some(()))).await?;
+        Ok(Connection { stream, input: Vec::new(), timeout })
+    }
+
+    /// Like [`Connection::open`], for a client whose password only the deployment of `own` accepts.
+    pub async fn open_beside(own: HostId, to: SocketAddr, timeout: Duration) -> io::Result<Self> {
+        let own = simulated::host(own, |host| host.namespace);
+        if simulated::net::namespace_at(to.ip()).is_some_and(|namespace| namespace != own) {
+            return Err(ErrorKind::PermissionDenied.into());
+        }
+        Connection::open(to, timeout).await
+    }
+
+    /// Selects a database on a new connection.
+    pub async fn select(mut self, db: usize) -> io::Result<Connection> {
+        if db != 0
+            && let Reply::Error(error) = self.call(&format!("SELECT {db}")).await?
+        {
+            return Err(io::Error::other(error));
+        }
+        Ok(self)
+    }
+
+    /// Sends a request, which is written as for redis-cli.
+    pub async fn call(&mut self, request: &str) -> io::Result<Reply> {
+        Ok(self.pipeline(&[request]).await?.remove(0))
+    }
+
+    /// Sends all requests at once, and waits for all replies.
+    pub async fn pipeline(&mut self, requests: &[impl AsRef<str>]) -> io::Result<Vec<Reply>> {
+        let mut output = Vec::new();
+        for request in requests {
+            let arguments = split_args(request.as_ref().as_bytes()).expect("balanced quotes");
+            write_command(&mut output, arguments.iter().map(Vec::as_slice));
+        }
+        self.exchange(output, requests.len()).await
+    }
+
+    /// Waits for a message of a subscription. The connection stays usable after a timeout.
+    pub async fn receive(&mut self) -> io::Result<Reply> {
+        Ok(self.exchange(Vec::new(), 1).await?.remove(0))
+    }
+
+    async fn exchange(&mut self, mut output: Vec<u8>, count: usize) -> io::Result<Vec<Reply>> {
+        let mut replies = Vec::new();
+        within(self.timeout, || {
+            loop {
+                let mut rest = &self.input[..];
+                if let Some(reply) = Reply::parse(&mut rest) {
+                    self.input.drain(..self.input.len() - rest.len());
+                    replies.push(reply);
+                    if replies.len() == count {
+                        return Ok(Some(std::mem::take(&mut replies)));
+                    }
+                } else if !self.transfer(&mut output)? {
+                    return Ok(None);
+                }
+            }
+        })
+        .await
+    }
+
+    /// Writes and reads once. Returns whether input has arrived.
+    fn transfer(&mut self, output: &mut Vec<u8>) -> io::Result<bool> {
+        if !output.is_empty() {
+            // The read reports a broken connection.
+            output.drain(..self.stream.write(&[IoSlice::new(output)]).unwrap_or(0));
+        }
+        self.input.reserve(4096);
+        match self.stream.read(&mut self.input, usize::MAX) {
+            Ok(0) => Err(ErrorKind::UnexpectedEof.into()),
+            Ok(_) => Ok(true),
+            Err(error) if error.kind() == ErrorKind::WouldBlock => Ok(false),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+async fn within<T>(
+    timeout: Duration,
+    mut attempt: impl FnMut() -> io::Result<Option<T>>,
+) -> io::Result<T> {
+    let result = tasks::on_events(simulated::now() + timeout, || attempt().transpose()).await;
+    result.unwrap_or(Err(ErrorKind::TimedOut.into()))
+}
+
+/// Sends one request over a new connection.
+pub async fn ask(node: HostId, request: &str) -> io::Result<Reply> {
+    ask_in(node, 0, request).await
+}
+
+/// Like [`ask`], on `sentinel-port`.
+pub async fn ask_sentinel(node: HostId, request: &str) -> io::Result<Reply> {
+    let to = SocketAddr::new(address(node).ip(), SENTINEL_PORT);
+    Connection::open(to, PATIENCE).await?.call(request).await
+}
+
+pub async fn ask_in(node: HostId, db: usize, request: &str) -> io::Result<Reply> {
+    Connection::open(address(node), PATIENCE).await?.select(db).await?.call(request).await
+}

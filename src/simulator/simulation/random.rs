@@ -1,0 +1,267 @@
+//! Runs that come from a seed alone. The seed chooses the [`Plan`] and every later step. A run has
+//! these parts:
+//!
+//! 1. The nodes form their cluster, in some runs under faults.
+//! 2. Clients and an operator work, while faults begin and end.
+//! 3. All faults end, and the nodes must heal.
+//! 4. A single fault strikes, and all slots must be served meanwhile (`service`).
+//! 5. The history of the clients and the files of the nodes are judged.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use base::io::simulated;
+use base::rng::Rng;
+
+use super::applications::Applications;
+use super::faults::{Fault, Faults};
+use super::history::{Anomaly, Finding, Outcome};
+use super::plan::{Plan, Topology, pick};
+use super::platform::Platform;
+use super::searches::Searches;
+use super::watch::Watch;
+use super::workload::{Client, History};
+use super::{Nodes, Simulation, for_each_seed, healing, ms, service, sleep, spawn};
+
+/// The time in which clients work and faults begin, in node timeouts.
+const RUN_TIMEOUTS: u32 = 20;
+/// The time in which faults meet the founding of a cluster, in node timeouts.
+const FOUNDING_TIMEOUTS: u32 = 3;
+const CLIENTS: u64 = 3;
+
+/// The result of a run.
+struct Report {
+    /// The findings that the settings forbid.
+    findings: Vec<Finding>,
+    acknowledged: usize,
+    digest: u64,
+}
+
+struct Run {
+    plan: Rc<Plan>,
+    nodes: Nodes,
+    watch: Rc<Watch>,
+    history: History,
+    /// The operations in database 1, which is unsharded in a cluster.
+    second_history: History,
+    /// Only a group has them.
+    applications: Option<Rc<Applications>>,
+    rng: Rng,
+}
+
+fn run(topology: Topology, wanted: &[Fault], seed: u64) -> Report {
+    let (_simulation, mut rng) = (Simulation::new(seed), Rng::seeded(!seed));
+    let (plan, history) = (Rc::new(Plan::new(topology, wanted, &mut rng)), History::default());
+    let watch = Rc::new(Watch::new(Rc::clone(&plan)));
+    let nodes = Nodes::watched(0, &watch);
+    let mut run = Run {
+        plan: Rc::clone(&plan),
+        nodes,
+        watch: Rc::clone(&watch),
+        history: history.clone(),
+        second_history: History::default(),
+        applications: None,
+        rng,
+    };
+    let running = Rc::new(());
+    let token = Rc::clone(&running);
+    spawn(async move {
+        run.exercise().await.into_iter().for_each(|finding| run.watch.report(finding));
+        drop(token);
+    });
+    // Two deployments that have mixed may hold elections without end, so the run ends early.
+    let is_over = || Rc::strong_count(&running) == 1 || watch.has_findings() || watch.is_void();
+    assert!(simulated::run_until(Duration::from_secs(3600), is_over), "the run does not end");
+    let findings = watch.take_findings();
+    let history = history.borrow();
+    let acknowledged = history.iter().filter(|op| matches!(op.outcome, Outcome::Done(_))).count();
+    Report { findings, acknowledged, digest: simulated::digest() }
+}
+
+impl Run {
+    fn new_rng(&mut self) -> Rng {
+        Rng::seeded(self.rng.next_u64())
+    }
+
+    fn client(&mut self, number: u64) -> Client {
+        let seeds = 0..if self.plan.topology.is_cluster() { self.nodes.count() } else { 1 };
+        Client::new(number, self.new_rng(), seeds.collect(), self.history.clone())
+            .in_group(self.plan.topology.is_group())
+            .with_tags(self.plan.tags())
+    }
+
+    fn client_of_second_db(&mut self, number: u64) -> Client {
+        let (seeds, history) = ((0..self.nodes.count()).collect(), self.second_history.clone());
+        Client::new(number, self.new_rng(), seeds, history).plain().in_db(1)
+    }
+
+    /// Returns the findings that the watch does not have yet.
+    async fn exercise(&mut self) -> Vec<Finding> {
+        let (nodes, plan) = (self.nodes.clone(), Rc::clone(&self.plan));
+        plan.install(&nodes, &mut self.rng);
+        let platform = Platform::new(&nodes, &plan, &self.watch);
+        plan.start(&nodes);
+        let faults = Faults::new(&nodes, &plan, &platform, &mut self.rng);
+        let mut reader = self.client(0);
+        if plan.autopilot.is_some() && self.rng.below(4) == 0 {
+            let end = simulated::now() + plan.timeout * FOUNDING_TIMEOUTS;
+            faults.disturb_founding(self.new_rng(), end).await;
+        }
+        if let Err(finding) = healing::heal(&nodes, &faults, &mut reader).await {
+            return vec![finding];
+        }
+        let end = simulated::now() + plan.timeout * RUN_TIMEOUTS;
+        self.start_clients(end);
+        spawn(Rc::clone(&platform).run_neighbor(self.new_rng(), end));
+        faults.run(self.new_rng(), end).await;
+        // The last operations of the clients end.
+        sleep(ms(3000)).await;
+        let healed = self.heal(&faults, &mut reader).await;
+        let mut findings = Vec::from_iter(healed.err());
+        findings.extend(healing::judge(&mut reader, &self.history).await);
+        let mut reader = self.client_of_second_db(0);
+        findings.extend(healing::judge(&mut reader, &self.second_history).await);
+        if findings.iter().all(|finding| finding.anomaly != Anomaly::NotHealed) {
+            findings.extend(healing::check_libraries(&nodes, &faults.libraries()).await.err());
+            faults.stop_restarts();
+            findings.extend(healing::compare_with_files(&nodes, &plan).await.err());
+        }
+        findings
+    }
+
+    fn start_clients(&mut self, end: Duration) {
+        let pause = self.plan.client_pause;
+        let has_cluster = self.plan.topology.is_cluster();
+        for number in 1..=CLIENTS {
+            let (client, is_plain) = (self.client(number), has_cluster && self.rng.below(2) == 0);
+            spawn(if is_plain { client.plain() } else { client }.run(end, pause));
+        }
+        if has_cluster {
+            spawn(self.client_of_second_db(1).run(end, 2 * pause));
+        }
+        if self.plan.topology.is_group() {
+            let mut sentinels = Vec::from_iter(0..self.nodes.count());
+            sentinels.rotate_left(self.rng.below(self.nodes.count() as u64) as usize);
+            self.applications = Some(Applications::start(sentinels, self.plan.timeout));
+        }
+        if self.rng.below(3) > 0 {
+            let db = usize::from(has_cluster && self.rng.below(3) == 0);
+            let clients = [3, 4].map(|number| {
+                let client = self.client(CLIENTS + number).in_db(db);
+                if has_cluster { client.plain() } else { client }
+            });
+            let (nodes, watch) = (self.nodes.clone(), Rc::clone(&self.watch));
+            spawn(Searches::new(nodes, watch, self.new_rng(), end, pause).run(clients));
+        }
+        if !self.plan.topology.has_quorum() {
+            return;
+        }
+        spawn(self.client(CLIENTS + 1).read_anywhere(end, pause));
+        if self.plan.faults.iter().any(|fault| fault.removes_keys()) {
+            let tag = pick(&mut self.rng, self.plan.tags());
+            let (client, watch) = (self.client(CLIENTS + 2), Rc::clone(&self.watch));
+            spawn(async move {
+                if let Err(finding) = client.use_cache(tag, end).await {
+                    watch.report(finding);
+                }
+            });
+        }
+    }
+
+    /// Lets the nodes heal, checks their service during a single fault, and lets them heal again.
+    async fn heal(&mut self, faults: &Rc<Faults>, reader: &mut Client) -> Result<(), Finding> {
+        healing::heal(&self.nodes, faults, reader).await?;
+        if self.plan.topology.is_cluster() {
+            service::check(&self.nodes, &self.plan, faults, &mut self.rng).await?;
+            self.applications.iter().try_for_each(|it| it.check(2 * self.plan.timeout))?;
+            healing::heal(&self.nodes, faults, reader).await?;
+        }
+        if let Some(applications) = &self.applications {
+            sleep(3 * self.plan.timeout).await;
+            applications.check(2 * self.plan.timeout)?;
+        }
+        Ok(())
+    }
+}
+
+fn check(topology: Topology, wanted: &[Fault], seed: u64) {
+    let Report { findings, acknowledged, .. } = run(topology, wanted, seed);
+    let line = |finding: &Finding| format!("\n  {:?}: {}", finding.anomaly, finding.evidence);
+    let lines: String = findings.iter().map(line).collect();
+    assert!(findings.is_empty(), "{topology:?} {seed}, {acknowledged} acknowledged:{lines}");
+}
+
+#[test]
+fn single() {
+    for_each_seed(0..8, |seed| check(Topology::Single, &[], seed));
+}
+
+#[test]
+fn replicas() {
+    for_each_seed(0..6, |seed| check(Topology::Replicas, &[], seed));
+}
+
+#[test]
+fn cluster() {
+    for_each_seed(1..2, |seed| check(Topology::Cluster, &[], seed));
+}
+
+#[test]
+fn quorum() {
+    for_each_seed(1..2, |seed| check(Topology::Quorum, &[], seed));
+}
+
+/// Each fourth group has no `min-replicas-to-ack`.
+#[test]
+fn groups() {
+    for_each_seed(1..3, |seed| {
+        check(if seed % 4 == 1 { Topology::Group } else { Topology::QuorumGroup }, &[], seed);
+    });
+}
+
+/// Each fourth cluster has no `min-replicas-to-ack`.
+#[test]
+fn migrations() {
+    for_each_seed(1..3, |seed| {
+        let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
+        check(topology, &[Fault::Migration; 2], seed);
+    });
+}
+
+/// A shard gives its last slot away, and gets its first.
+#[test]
+fn scaling() {
+    for_each_seed(0..2, |seed| {
+        let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
+        check(topology, &[Fault::Scale], seed);
+    });
+}
+
+/// The autopilot adds a shard or a spare, and removes it again. In each third run, it also
+/// completes half-moved slots.
+#[test]
+fn resizing() {
+    for_each_seed(1..2, |seed| {
+        let topology = if seed % 4 == 1 { Topology::Cluster } else { Topology::Quorum };
+        let work = [Fault::Resize, Fault::HalfReshard];
+        check(topology, if seed % 3 == 0 { &work } else { &work[..1] }, seed);
+    });
+}
+
+#[test]
+fn a_seed_repeats_every_byte() {
+    for_each_seed(1..2, |seed| {
+        for topology in [Topology::Replicas, Topology::Quorum] {
+            let first = run(topology, &[], seed);
+            // Another thread has other addresses, and other seeds in the standard hash tables.
+            let second =
+                std::thread::scope(|scope| scope.spawn(|| run(topology, &[], seed)).join());
+            assert_eq!(second.expect("no panic").digest, first.digest, "{topology:?}");
+            assert!(first.acknowledged > 20, "{topology:?}: the run has done too little");
+        }
+        assert_ne!(
+            run(Topology::Single, &[], seed).digest,
+            run(Topology::Single, &[], seed + 1).digest
+        );
+    });
+}

@@ -1,0 +1,120 @@
+//! Three nodes become many and then six. The shards end even, and few keys move. `NODES=30` in the
+//! environment chooses how many. `simulator::random` adds and removes nodes under faults.
+
+use base::io::simulated;
+use base::slots::Slot;
+use cluster::State;
+
+use super::directives;
+use crate::simulation::scenarios::{PATIENCE, Scenario, TIMEOUT};
+use crate::simulation::{for_each_seed, ms};
+
+const KEYS: usize = 3000;
+const FIRST: usize = 3;
+const LAST: usize = 6;
+
+/// What the seed decides.
+#[derive(Clone, Copy, Debug)]
+struct Shape {
+    replicas: usize,
+    acks: usize,
+    zones: usize,
+}
+
+impl Scenario {
+    fn launch_in_zones(&self, count: usize, shape: Shape) {
+        for _ in 0..count {
+            let mut lines =
+                directives(FIRST, shape.replicas, shape.acks) + "cluster-auto-balance yes\n";
+            if shape.zones > 0 {
+                lines += &format!("availability-zone zone-{}\n", self.count() % shape.zones);
+            }
+            self.launch(&lines);
+            self.run_up_to(ms(100));
+        }
+    }
+
+    /// No node has gone back from the state ok, not even for one turn.
+    #[track_caller]
+    fn assert_no_outage(&self) {
+        for node in 0..self.count() {
+            let log = self.server_log(node).join("\n");
+            assert!(!log.contains("Cluster state changed: fail"), "node {node}:\n{log}");
+        }
+    }
+
+    /// Lets the cluster come to rest with `shards` shards, and checks its balance. Returns the
+    /// bytes of all finished moves, in keys.
+    fn check_rest(&self, shards: usize) -> usize {
+        self.wait_until_settled(shards);
+        self.run_for(4 * TIMEOUT);
+        self.wait_until_settled(shards);
+        self.assert_one_cluster();
+        self.assert_even();
+        let moved = self.moved_slots();
+        self.run_for(5 * TIMEOUT);
+        assert_eq!(self.moved_slots().len(), moved.len(), "slots move after the end");
+        let mut keys = vec![0; base::limits::SLOTS];
+        (0..KEYS)
+            .for_each(|it| keys[usize::from(Slot::of_key(format!("key{it}").as_bytes()).0)] += 1);
+        moved.into_iter().map(|slot| keys[usize::from(slot)]).sum()
+    }
+}
+
+#[test]
+fn three_nodes_become_many_and_then_six() {
+    let most: usize = std::env::var("NODES").map_or(9, |text| text.parse().expect("a number"));
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::new(seed, 0, "");
+        let (replicas, zones) = ([2, 2, 1][seed as usize % 3], [3, 0, 2][scenario.below(3)]);
+        let shape = Shape { replicas, acks: usize::from(seed % 4 != 3), zones };
+        simulated::trace(format_args!("!! {shape:?}"));
+        let shards = |nodes: usize| nodes / (1 + replicas);
+        scenario.launch_in_zones(FIRST, shape);
+        scenario.wait_until_settled(1);
+        scenario.fill("key", KEYS);
+        // A replica in a shard without members needs a moment for the keys.
+        scenario.run_for(TIMEOUT);
+
+        scenario.launch_in_zones(most - FIRST, shape);
+        scenario.check_rest(shards(most));
+
+        (LAST..most).for_each(|node| scenario.order(node, "CLUSTER LEAVE"));
+        let moved = scenario.check_rest(shards(LAST));
+        assert_eq!(scenario.members(), Vec::from_iter(0..LAST));
+
+        let least = KEYS * (2 * shards(most) - shards(FIRST) - shards(LAST)) / shards(most);
+        println!(
+            "seed {seed}: {shape:?} moves {:.2} of the least bytes",
+            moved as f64 / least as f64
+        );
+        assert!(moved * 5 <= least * 6, "{moved} keys have moved, and {least} had to");
+        assert_eq!(scenario.count_keys("key"), KEYS);
+        scenario.assert_no_outage();
+    });
+}
+
+#[test]
+fn a_new_cluster_stays_up() {
+    for_each_seed(0..4, |seed| {
+        let acks = format!("min-replicas-to-ack {}\n", seed % 2);
+        Scenario::founded(seed, 3, 1, &acks).assert_no_outage();
+    });
+}
+
+#[test]
+fn founders_serve_at_once_however_long_they_have_waited() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::new(seed, 0, "");
+        for _ in 0..3 {
+            scenario.run_for(ms(3000));
+            scenario.launch(&directives(3, 0, 0));
+        }
+        let has_founded = |node| !scenario.cluster(node, |it| it.is_new());
+        scenario.run_until("the founding", PATIENCE, || (0..3).all(has_founded));
+        scenario.run_for(ms(200));
+        for node in 0..3 {
+            assert_eq!(scenario.cluster(node, |it| it.routing.state()), State::Ok, "node {node}");
+        }
+    });
+}

@@ -1,0 +1,283 @@
+//! Users, directives and libraries that are changed on the standalone port belong to the cluster.
+
+use std::io;
+use std::net::SocketAddr;
+
+use base::io::simulated::{self, Crash, HostId, Suspended};
+use base::slots::Slot;
+
+use crate::simulation::scenarios::{PATIENCE, QUORUM, Scenario, TIMEOUT};
+use crate::simulation::{Connection, Reply, address, for_each_seed, ms};
+
+const PORT: u16 = 6380;
+const GROUP: &str = "cluster-enabled no\nfailover-group shop";
+const FILE: &str = "/data/nodes.conf.shared";
+
+async fn send(node: HostId, request: String) -> io::Result<Reply> {
+    let to = SocketAddr::new(address(node).ip(), PORT);
+    Connection::open(to, 10 * TIMEOUT).await?.call(&request).await
+}
+
+/// Loads a library with a function of the same name, which returns `result`.
+fn load(name: &str, result: &str) -> String {
+    let code = format!("redis.register_function('{name}', function() return {result} end)");
+    format!(r##"FUNCTION LOAD REPLACE "#!lua name={name}\n{code}""##)
+}
+
+impl Scenario {
+    /// The configuration file of each node has the user `old`.
+    fn sharing(seed: u64, shards: usize, replicas: usize, more: &str) -> Scenario {
+        let more = format!("standalone-port {PORT}\nuser old on nopass +@all\n{more}\n");
+        Scenario::founded(seed, shards, replicas, &more)
+    }
+
+    fn writer(&self) -> HostId {
+        self.owner(Slot(0)).expect("slot 0 has an owner")
+    }
+
+    fn try_share(&self, request: &str) -> String {
+        self.block_on(send(self.writer(), request.into())).unwrap().to_string()
+    }
+
+    #[track_caller]
+    fn share(&self, request: &str) {
+        self.share_at(self.writer(), request);
+    }
+
+    #[track_caller]
+    fn share_at(&self, entry: HostId, request: &str) {
+        let reply = self.block_on(send(entry, request.into())).unwrap().to_string();
+        assert!(!reply.starts_with('-'), "{reply}");
+    }
+
+    /// Sends a change whose reply does not matter.
+    fn begin_sharing(&self, request: &str) {
+        let reply = send(self.writer(), request.into());
+        self.begin(async move { _ = reply.await });
+    }
+
+    fn has_user(&self, node: HostId, name: &str) -> bool {
+        self.inside(node, |it| it.core.acl.by_name(name.as_bytes()).is_some())
+    }
+
+    fn isolate_from_all(&self, node: HostId) {
+        let others: Vec<HostId> = (0..self.count()).filter(|&it| it != node).collect();
+        self.cut(&[node], &others);
+        self.cut(&others, &[node]);
+    }
+
+    /// The users, one directive and the libraries, which must be equal on all nodes.
+    #[track_caller]
+    fn agreed_setup(&self) -> String {
+        let requests = ["ACL LIST", "CONFIG GET maxmemory-samples", "FUNCTION LIST WITHCODE"];
+        let setup = |node| requests.map(|request| self.call(node, request).to_string()).concat();
+        let expected = setup(self.writer());
+        for node in self.members() {
+            assert_eq!(setup(node), expected, "node {node}");
+        }
+        expected
+    }
+}
+
+#[test]
+fn items_outlive_all_nodes() {
+    for_each_seed(0..2, |seed| {
+        let (shards, replicas, more) =
+            [(1, 2, GROUP), (2, 1, ""), (3, 1, QUORUM)][seed as usize % 3];
+        let scenario = Scenario::sharing(seed, shards, replicas, more);
+        for request in ["ACL DELUSER old", &load("gone", "0"), "FUNCTION DELETE gone"] {
+            scenario.share(request);
+            scenario.agreed_setup();
+        }
+        for (node, round) in scenario.members().into_iter().zip(10..) {
+            let mut replicas = scenario.members();
+            // A primary that has lost its only replica may refuse changes.
+            let needed = if shards == 1 { Vec::new() } else { scenario.shard_of(Slot(0)) };
+            replicas.retain(|it| !scenario.is_primary(*it) && !needed.contains(it));
+            let isolated = replicas[scenario.below(replicas.len())];
+            scenario.isolate_from_all(isolated);
+            let entries =
+                Vec::from_iter(scenario.members().into_iter().filter(|&it| it != isolated));
+            let share =
+                |request: &str| scenario.share_at(entries[scenario.below(entries.len())], request);
+            share(&format!("ACL SETUSER app reset on nopass ~{round}"));
+            share(&format!("CONFIG SET maxmemory-samples {round}"));
+            share(&load("orders", &round.to_string()));
+            scenario.grow(1);
+            scenario.run_up_to(TIMEOUT);
+            scenario.repair_network();
+            scenario.wait_until_settled(shards);
+            scenario.order(node, "CLUSTER LEAVE");
+            scenario.run_until("the leave", PATIENCE, || {
+                assert!(!scenario.members().iter().any(|&it| scenario.has_user(it, "old")));
+                !scenario.members().contains(&node)
+            });
+            assert_eq!(scenario.call(node, "CLUSTER SHARED LIST"), Reply::Array(Vec::new()));
+            scenario.stop(node, Crash::Kill);
+            simulated::host(node, |host| host.is_in_service = false);
+            scenario.wait_until_settled(shards);
+            let setup = scenario.agreed_setup();
+            let has = |words| setup.contains(&format!("{words}{round}"));
+            assert!(["~", "samples ", "return "].into_iter().all(has), "{setup}");
+            assert!(!setup.contains("user old") && !setup.contains("gone"), "{setup}");
+        }
+    });
+}
+
+/// The nodes have no data files, so only the items bring the library back.
+#[test]
+fn items_beat_the_configuration_after_a_power_loss_until_they_are_forgotten() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 3, 0, "appendonly no");
+        scenario.share(&load("orders", "1"));
+        scenario.share("CONFIG SET maxmemory-samples 7");
+        scenario.share("ACL DELUSER old");
+        let setup = scenario.agreed_setup();
+        (0..3).for_each(|node| scenario.stop(node, Crash::PowerLoss));
+        for node in 0..3 {
+            scenario.start(node);
+            assert!(!scenario.has_user(node, "old"));
+        }
+        scenario.wait_until_settled(3);
+        assert_eq!(scenario.agreed_setup(), setup);
+        assert!(scenario.has_logged("The shared item user/old overrides"));
+
+        scenario.share("CLUSTER SHARED FORGET user/old");
+        scenario.restart(1);
+        assert!(scenario.has_user(1, "old"));
+        scenario.stop(1, Crash::Kill);
+        simulated::host(1, |host| host.disk.write(FILE, b"1 {"));
+        scenario.start(1);
+        assert!(!scenario.is_running(1) && scenario.has_logged("Cannot read the shared items"));
+    });
+}
+
+#[test]
+fn a_node_with_a_full_disk_is_named_and_saves_later() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 3, 0, "appendonly no");
+        for full in 0..3 {
+            simulated::host(full, |host| host.disk.capacity = Some(host.disk.used_bytes()));
+            let reply = scenario.try_share(&format!("ACL SETUSER user{full}"));
+            let words = format!("{} cannot save", scenario.id(full));
+            assert!(reply.contains("The change stands") && reply.contains(&words), "{reply}");
+            scenario.agreed_setup();
+            simulated::host(full, |host| host.disk.repair());
+            scenario.run_for(2 * TIMEOUT);
+            scenario.restart(full);
+            assert!(scenario.has_user(full, &format!("user{full}")));
+            scenario.wait_until_settled(3);
+        }
+    });
+}
+
+#[test]
+fn a_primary_that_is_cut_off_changes_nothing() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 3, 0, "");
+        scenario.isolate_from_all(scenario.writer());
+        let reply = scenario.try_share("ACL DELUSER old");
+        assert!(reply.contains("Nothing has changed"), "{reply}");
+        assert!(scenario.has_user(scenario.writer(), "old"));
+    });
+}
+
+/// The primary dies when only its own file has a change. Its clock is an hour ahead.
+#[test]
+fn a_successor_beats_the_unfinished_change_of_its_predecessor() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 1, 2, &format!("{GROUP}\n{QUORUM}"));
+        let former = scenario.writer();
+        simulated::host(former, |host| host.clock_offset_us += 3_600_000_000);
+        scenario.begin_sharing("ACL SETUSER old ~more");
+        let is_saved = || simulated::host(former, |host| host.disk.read(FILE).is_some());
+        assert!(simulated::run_until(simulated::now() + TIMEOUT, is_saved));
+        scenario.stop(former, Crash::Kill);
+        scenario.run_until("a successor deletes the user", PATIENCE, || {
+            scenario.owner(Slot(0)).is_some() && scenario.try_share("ACL DELUSER old") == "1"
+        });
+        scenario.start(former);
+        scenario.wait_until_settled(1);
+        assert!(!scenario.agreed_setup().contains("user old"));
+    });
+}
+
+#[test]
+fn the_nodes_agree_after_a_crash_at_any_step_of_a_change() {
+    for_each_seed(0..2, |seed| {
+        let scenario = Scenario::sharing(seed, 1, 2, ["", QUORUM][seed as usize % 2]);
+        let former = scenario.writer();
+        scenario.crash_within(former, 40, scenario.any_crash());
+        let reply = scenario.block_on(send(former, load("orders", "1")));
+        scenario.run_for(4 * TIMEOUT);
+        scenario.repair();
+        scenario.wait_until_settled(1);
+        let is_loaded = scenario.agreed_setup().contains("orders");
+        assert!(is_loaded || reply.ok().is_none_or(|reply| reply.is_error()));
+    });
+}
+
+/// The primary lacks an item, like a successor that was away. Then several clients come at once.
+#[test]
+fn a_change_builds_on_all_earlier_changes() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 3, 0, "");
+        scenario.share("ACL SETUSER app ~first");
+        let writer = scenario.writer();
+        scenario.inside(writer, |it| {
+            it.core.acl.delete_user(b"app");
+            it.core.cluster.as_mut().unwrap().shared = Default::default();
+        });
+        (0..5).for_each(|client| scenario.begin_sharing(&format!("ACL SETUSER app ~key{client}")));
+        scenario.wait_for_tasks();
+        let setup = scenario.agreed_setup();
+        assert!(setup.contains("~first") && setup.matches("~key").count() == 5, "{setup}");
+    });
+}
+
+#[test]
+fn a_client_that_goes_away_does_not_hold_up_other_changes() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 3, 0, "");
+        simulated::suspend((scenario.writer() + 1) % 3, Suspended::All);
+        scenario.begin_sharing("ACL SETUSER first");
+        scenario.run_for(ms(100));
+        scenario.order(scenario.writer(), "CLIENT KILL TYPE normal");
+        scenario.repair();
+        scenario.share("ACL SETUSER second");
+        assert!(scenario.agreed_setup().contains("user first"));
+    });
+}
+
+#[test]
+fn a_new_node_gets_a_role_only_with_all_items() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 1, 2, GROUP);
+        // The user does not fit into the first message.
+        let long = format!("'{}'", "a".repeat(600_000));
+        ["first", "second"].into_iter().for_each(|name| scenario.share(&load(name, &long)));
+        scenario.share("ACL DELUSER old");
+        scenario.grow(1);
+        let filter = |kind| scenario.order(3, &format!("DEBUG DROP-CLUSTER-PACKET-FILTER {kind}"));
+        // This is the kind of the packets that carry items. Orders have another kind.
+        filter(0x7272);
+        scenario.run_for(3 * TIMEOUT);
+        assert!(scenario.cluster(3, |it| it.nodes().len() == 4 && it.me().is_primary()));
+        filter(-1);
+        scenario.run_until("the role", PATIENCE, || !scenario.is_primary(3));
+        assert!(!scenario.has_user(3, "old"));
+    });
+}
+
+#[test]
+fn a_shared_min_replicas_to_ack_rises_and_falls() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::sharing(seed, 1, 2, GROUP);
+        for acks in ["2", "1"] {
+            scenario.share(&format!("CONFIG SET min-replicas-to-ack {acks}"));
+            scenario.run_until("the new quorum", PATIENCE, || {
+                scenario.cluster(0, |it| it.role.shard().members().current.acks.to_string() == acks)
+            });
+        }
+    });
+}

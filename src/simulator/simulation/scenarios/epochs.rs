@@ -1,0 +1,119 @@
+//! Nodes with the same config epoch, and nodes that claim the same slots.
+
+use base::io::simulated::{self, Crash, HostId};
+use base::limits::SLOTS;
+use base::slots::Slot;
+
+use super::membership::complete_meetings;
+use super::{Scenario, TIMEOUT};
+use crate::simulation::{NODES_CONF, for_each_seed, ms};
+
+/// The position of the config epoch in a line of nodes.conf.
+const EPOCH_FIELD: usize = 6;
+
+fn nodes_conf(node: HostId) -> String {
+    let bytes = simulated::host(node, |host| host.disk.read(NODES_CONF).map(<[u8]>::to_vec));
+    String::from_utf8(bytes.expect("the file exists")).expect("text")
+}
+
+/// Creates a stopped cluster in which all nodes have the same config epoch.
+fn with_equal_epochs(seed: u64, epoch: u64) -> Scenario {
+    let scenario = Scenario::formed(seed, 3 + seed as usize % 6, 0, "");
+    let epoch = epoch.to_string();
+    let change = |line: &str| {
+        let mut fields: Vec<&str> = line.split(' ').collect();
+        match fields[..2] {
+            ["vars", "currentEpoch"] => fields[2] = &epoch,
+            ["vars", _] => {}
+            _ => fields[EPOCH_FIELD] = &epoch,
+        }
+        fields.join(" ") + "\n"
+    };
+    for node in 0..scenario.count() {
+        scenario.stop(node, Crash::Kill);
+        let text: String = nodes_conf(node).lines().map(change).collect();
+        simulated::host(node, |host| host.disk.write(NODES_CONF, text.as_bytes()));
+    }
+    scenario
+}
+
+#[test]
+fn equal_epochs_become_different() {
+    for_each_seed(0..2, |seed| {
+        let scenario = with_equal_epochs(seed, [0, u32::MAX.into(), 1, 7][seed as usize % 4]);
+        scenario.repair();
+        scenario.disturb_network();
+        scenario.run_up_to(3 * TIMEOUT);
+        scenario.finish();
+    });
+}
+
+#[test]
+fn equal_epochs_become_different_in_spite_of_crashes() {
+    for_each_seed(1..2, |seed| {
+        let scenario = with_equal_epochs(seed, 3);
+        for _ in 0..6 {
+            scenario.repair();
+            scenario.crash_within(scenario.below(scenario.count()), 12, scenario.any_crash());
+            scenario.run_up_to(TIMEOUT / 2);
+        }
+        scenario.finish();
+    });
+}
+
+/// The node cannot save the epochs that it learns or takes. After its restart, it learns them
+/// again.
+#[test]
+fn equal_epochs_become_different_in_spite_of_a_full_disk() {
+    for_each_seed(0..1, |seed| {
+        let scenario = with_equal_epochs(seed, 5);
+        scenario.start_and_load(0);
+        simulated::host(0, |host| host.disk.capacity = Some(0));
+        scenario.repair();
+        scenario.wait_for_agreement();
+        assert!(scenario.server_log(0).iter().any(|line| line.contains("Cannot write nodes.conf")));
+        if scenario.one_in(2) {
+            scenario.restart(1);
+        }
+        if scenario.one_in(2) {
+            simulated::host(0, |host| host.disk.repair());
+            scenario.run_up_to(ms(1500));
+        }
+        scenario.stop(0, scenario.any_crash());
+        simulated::host(0, |host| host.disk.repair());
+        scenario.finish();
+        let (text, epoch) = (nodes_conf(0), scenario.cluster(0, |c| c.me().config_epoch));
+        let line = text.lines().find(|line| line.contains("myself")).expect("its own line");
+        assert_eq!(line.split(' ').nth(EPOCH_FIELD), Some(&epoch.to_string()[..]));
+    });
+}
+
+/// Several nodes own the same slots before they meet.
+#[test]
+fn a_contested_slot_goes_to_one_of_its_owners() {
+    for_each_seed(0..6, |seed| {
+        let scenario = Scenario::new(seed, 2 + seed as usize % 6, "");
+        let claim = |node| {
+            let first = scenario.below(SLOTS);
+            let last = first + scenario.below(SLOTS - first);
+            scenario.start_and_load(node);
+            scenario.order(node, &format!("CLUSTER ADDSLOTSRANGE {first} {last}"));
+            first as u16..=last as u16
+        };
+        let claims: Vec<_> = (0..scenario.count()).map(claim).collect();
+        scenario.disturb_network();
+        (1..scenario.count()).for_each(|node| scenario.meet(node, scenario.below(node)));
+        complete_meetings(&scenario);
+        scenario.repair_network();
+        scenario.wait_for_agreement();
+        let ids: Vec<_> = (0..scenario.count()).map(|node| scenario.id(node)).collect();
+        scenario.cluster(0, |cluster| {
+            for slot in claims.iter().cloned().flatten() {
+                let owner =
+                    cluster.slots().owner(Slot(slot)).map(|owner| cluster.peers.nodes[owner].id);
+                let owner = ids.iter().position(|&id| Some(id) == owner);
+                assert!(owner.is_some_and(|owner| claims[owner].contains(&slot)), "slot {slot}");
+            }
+        });
+    });
+}

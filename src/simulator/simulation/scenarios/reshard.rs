@@ -1,0 +1,93 @@
+//! Slots move with their keys, and nodes crash at any step of the move.
+
+use base::io::simulated::{Crash, HostId};
+
+use super::{PATIENCE, QUORUM, Scenario, TAGS, TIMEOUT, slot_of};
+use crate::simulation::{for_each_seed, ms};
+
+const SHARDS: usize = 3;
+/// The tag whose slot moves. It begins in the first shard.
+const TAG: &str = TAGS[0];
+/// A node has about this many writes to sockets and to the disk during a move.
+const EFFECTS: usize = 30;
+
+#[track_caller]
+fn assert_moved(scenario: &Scenario, shard: usize) {
+    scenario.finish();
+    assert_eq!(scenario.owner(slot_of(TAG)).map(|owner| owner % SHARDS), Some(shard));
+}
+
+/// Writes to the moving slot until all `victims` have crashed.
+fn write_until_crash(scenario: &Scenario, victims: &[HostId], how: Crash) {
+    victims.iter().for_each(|&node| scenario.crash_within(node, EFFECTS, how));
+    scenario.run_until("the crashes", PATIENCE, || {
+        if victims.iter().all(|&node| scenario.is_running(node)) {
+            scenario.write(TAG);
+        }
+        victims.iter().all(|&node| scenario.has_ended(node))
+    });
+}
+
+#[test]
+fn a_slot_moves_again_before_all_nodes_know_its_owner() {
+    for_each_seed(0..4, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.disturb_network();
+        let mut owner = 0;
+        for _ in 0..4 {
+            let target = (owner + 1 + scenario.below(SHARDS - 1)) % SHARDS;
+            scenario.begin_client(ms(200));
+            scenario.begin_reshard(TAG, SHARDS, [owner, target]);
+            scenario.wait_for_tasks();
+            owner = target;
+        }
+        assert_moved(&scenario, owner);
+    });
+}
+
+/// The source, the target or both crash. With some seeds, the slot is on its way back.
+#[test]
+fn a_move_is_completed_after_crashes() {
+    for_each_seed(0..24, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        // The last shard begins with the greatest epoch.
+        let mut ends = [0, 1 + scenario.below(SHARDS - 1)];
+        if seed % 2 == 1 {
+            scenario.begin_reshard(TAG, SHARDS, ends);
+            scenario.wait_for_tasks();
+            ends.reverse();
+        }
+        scenario.begin_reshard(TAG, SHARDS, ends);
+        let victims = [&ends[..1], &ends[1..], &ends][seed as usize % 3];
+        write_until_crash(&scenario, victims, scenario.any_crash());
+        scenario.run_up_to(2 * TIMEOUT);
+        assert_moved(&scenario, ends[1]);
+    });
+}
+
+/// The target has the greatest epoch already, so only its slots change.
+#[test]
+fn a_completed_move_survives_a_power_loss() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 0, "");
+        scenario.begin_reshard(TAG, SHARDS, [0, SHARDS - 1]);
+        scenario.wait_for_tasks();
+        (0..SHARDS).for_each(|node| scenario.stop(node, Crash::PowerLoss));
+        assert_moved(&scenario, SHARDS - 1);
+    });
+}
+
+/// The source or the target dies, and its replica takes over. Clients work all the time.
+#[test]
+fn a_move_is_completed_after_a_failover() {
+    for_each_seed(0..4, |seed| {
+        let scenario = Scenario::formed(seed, SHARDS, 1, QUORUM);
+        let ends = [0, 1 + scenario.below(SHARDS - 1)];
+        let victim = ends[seed as usize % 2];
+        scenario.begin_reshard(TAG, SHARDS, ends);
+        write_until_crash(&scenario, &[victim], Crash::Kill);
+        scenario.begin_client(4 * TIMEOUT);
+        scenario.run_until("the failover", PATIENCE, || scenario.is_primary(victim + SHARDS));
+        assert_moved(&scenario, ends[1]);
+    });
+}

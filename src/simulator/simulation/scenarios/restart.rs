@@ -1,0 +1,137 @@
+//! Nodes restart from their nodes.conf, some with another address.
+
+use std::net::IpAddr;
+
+use base::io::simulated::{self, HostId, Suspended, net};
+
+use super::{PATIENCE, Scenario, TIMEOUT};
+use crate::simulation::client::ask;
+use crate::simulation::{BUS_PORT, PORT, address, for_each_seed, ms};
+
+fn formed(seed: u64) -> Scenario {
+    Scenario::formed(seed, 3 + seed as usize % 4, 0, "")
+}
+
+fn old_ip(node: HostId) -> IpAddr {
+    address(node).ip()
+}
+
+fn unused_ip(node: HostId) -> IpAddr {
+    [10, 1, 0, node as u8 + 1].into()
+}
+
+/// Stops the first nodes together, and starts them one after the other at these addresses.
+fn restart_at(scenario: &Scenario, ips: &[IpAddr]) {
+    (0..ips.len()).for_each(|node| scenario.stop(node, scenario.any_crash()));
+    ips.iter().enumerate().for_each(|(node, &ip)| net::set_ip(node, ip));
+    for node in 0..ips.len() {
+        scenario.run_up_to(TIMEOUT);
+        scenario.start(node);
+    }
+}
+
+/// Each node gets the address of the next node, or each gets an unused address.
+fn restart_all_elsewhere(scenario: &Scenario) {
+    let ip = if scenario.one_in(2) { old_ip } else { unused_ip };
+    let mut ips: Vec<IpAddr> = (0..scenario.count()).map(ip).collect();
+    ips.rotate_left(1);
+    restart_at(scenario, &ips);
+}
+
+#[test]
+fn nodes_restart_one_after_the_other() {
+    for_each_seed(0..1, |seed| {
+        let scenario = formed(seed);
+        scenario.disturb_network();
+        for node in 0..scenario.count() {
+            scenario.restart(node);
+            scenario.run_up_to(TIMEOUT);
+        }
+        scenario.finish();
+    });
+}
+
+#[test]
+fn all_nodes_restart_together() {
+    for_each_seed(0..1, |seed| {
+        let scenario = formed(seed);
+        restart_at(&scenario, &Vec::from_iter((0..scenario.count()).map(old_ip)));
+        scenario.finish();
+    });
+}
+
+#[test]
+fn nodes_restart_with_a_new_address_or_port() {
+    for_each_seed(1..2, |seed| {
+        let scenario = Scenario::formed(seed, 4 + seed as usize % 3, 0, "");
+        scenario.configure(1, &format!("cluster-port {}", BUS_PORT + 1));
+        restart_at(&scenario, &[unused_ip(0), old_ip(1)]);
+        scenario.finish();
+    });
+}
+
+#[test]
+fn a_node_restarts_with_the_address_of_another() {
+    for_each_seed(0..2, |seed| {
+        let scenario = formed(seed);
+        let first = if seed % 2 == 0 { old_ip(1) } else { unused_ip(0) };
+        restart_at(&scenario, &[first, old_ip(0)]);
+        scenario.finish();
+    });
+}
+
+/// As the pods of a Kubernetes StatefulSet can do. The DNS has the old addresses for a while.
+#[test]
+fn nodes_that_all_move_find_each_other_by_name() {
+    for_each_seed(0..2, |seed| {
+        let directive = ["cluster-announce-ip", "cluster-announce-hostname"][seed as usize % 2];
+        let scenario = formed(seed / 2);
+        for node in 0..scenario.count() {
+            scenario.order(node, &format!("CONFIG SET {directive} host-{node}"));
+            scenario.configure(node, &format!("{directive} host-{node}"));
+        }
+        scenario.wait_for_agreement();
+        restart_all_elsewhere(&scenario);
+        for node in 0..scenario.count() {
+            scenario.run_up_to(TIMEOUT);
+            net::update_dns(node);
+        }
+        scenario.finish();
+    });
+}
+
+#[test]
+fn nodes_that_all_move_find_each_other_after_a_meet() {
+    for_each_seed(0..1, |seed| {
+        let scenario = formed(seed);
+        restart_all_elsewhere(&scenario);
+        scenario.run_for(TIMEOUT / 10);
+        scenario.run_up_to(4 * TIMEOUT);
+        (1..scenario.count()).for_each(|other| scenario.meet(0, other));
+        scenario.finish();
+    });
+}
+
+/// The reply to a write still waits for the disk when a synchronization gives the log a smaller
+/// offset.
+#[test]
+fn a_node_answers_writes_after_its_log_has_begun_anew() {
+    for_each_seed(0..1, |seed| {
+        let scenario = Scenario::new(seed, 0, "");
+        let directives = "appendonly yes\nappendfsync always\nrepl-diskless-load swapdb";
+        let [node, primary] = [(); 2].map(|()| scenario.add(directives));
+        [node, primary].into_iter().for_each(|node| scenario.start_and_load(node));
+        scenario.order(node, &format!("SET long {}", "x".repeat(50_000)));
+        scenario.order(primary, "SET copied 1");
+        simulated::suspend(node, Suspended::Workers);
+        scenario.begin(async move { _ = ask(node, "SET held 1").await });
+        scenario.run_for(ms(10));
+        scenario.order(node, &format!("REPLICAOF {} {PORT}", address(primary).ip()));
+        let has_copy = || scenario.inside(node, |it| it.core.log.end() < 50_000);
+        scenario.run_until("the snapshot", PATIENCE, has_copy);
+        simulated::suspend(node, Suspended::Nothing);
+        scenario.run_for(TIMEOUT);
+        scenario.order(node, "REPLICAOF NO ONE");
+        scenario.order(node, "SET later 1");
+    });
+}

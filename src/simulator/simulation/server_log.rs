@@ -1,0 +1,92 @@
+//! Takes the server logs of simulated nodes. A node logs each change of its state. So the log also
+//! tells the faults when to strike, and no hook in the node is needed.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Once;
+use std::time::Duration;
+
+use base::io::simulated::{self, HostId, TaskId};
+use log::{LevelFilter, Log, Metadata, Record};
+
+use super::tasks;
+
+thread_local! {
+    static LOGS: RefCell<Logs> = RefCell::default();
+}
+
+#[derive(Default)]
+struct Logs {
+    lines: BTreeMap<HostId, Vec<String>>,
+    /// How often each place in the code has written a line.
+    counts: BTreeMap<(&'static str, u32), u64>,
+    /// The task that waits in [`next_line`].
+    watcher: Option<TaskId>,
+    /// The rarest line since the watcher has looked.
+    unseen: Option<Line>,
+}
+
+/// A line that a node has just written.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Line {
+    /// How many lines of this kind all nodes have written, this one included.
+    pub count: u64,
+    pub node: HostId,
+}
+
+struct Logger;
+
+impl Log for Logger {
+    fn enabled(&self, _: &Metadata<'_>) -> bool {
+        simulated::is_active()
+    }
+
+    fn log(&self, record: &Record<'_>) {
+        let host = simulated::is_active().then(simulated::current_host).flatten();
+        let Some(node) = host.filter(|&host| simulated::host(host, |host| host.is_running()))
+        else {
+            return;
+        };
+        let text = record.args().to_string();
+        simulated::trace(&text);
+        LOGS.with_borrow_mut(|logs| logs.lines.entry(node).or_default().push(text));
+        note_change(node, (record.file_static().unwrap_or(""), record.line().unwrap_or(0)));
+    }
+
+    fn flush(&self) {}
+}
+
+/// Tells the watcher that a node has changed its state. `kind` is a place in the code, or any other
+/// name for this kind of change.
+pub fn note_change(node: HostId, kind: (&'static str, u32)) {
+    LOGS.with_borrow_mut(|logs| {
+        let count = logs.counts.entry(kind).or_default();
+        *count += 1;
+        let line = Line { count: *count, node };
+        logs.unseen = Some(logs.unseen.map_or(line, |other| other.min(line)));
+        logs.watcher.into_iter().for_each(simulated::unpark);
+    });
+}
+
+/// Empties the logs of this thread.
+pub fn begin() {
+    static INSTALLED: Once = Once::new();
+    INSTALLED.call_once(|| {
+        log::set_logger(&Logger).expect("no other test installs a logger");
+        log::set_max_level(LevelFilter::Info);
+    });
+    LOGS.take();
+}
+
+pub fn lines(node: HostId) -> Vec<String> {
+    LOGS.with_borrow(|logs| logs.lines.get(&node).cloned().unwrap_or_default())
+}
+
+/// Waits until the turn of a node has written a line. Returns `None` at the true time `deadline`.
+pub async fn next_line(deadline: Duration) -> Option<Line> {
+    let task = simulated::current_task();
+    LOGS.with_borrow_mut(|logs| (logs.watcher, logs.unseen) = (Some(task), None));
+    let line = tasks::on_events(deadline, || LOGS.with_borrow_mut(|logs| logs.unseen.take())).await;
+    LOGS.with_borrow_mut(|logs| logs.watcher = None);
+    line
+}

@@ -1,0 +1,156 @@
+//! Checks that a healthy cluster serves while one fault is active that its settings promise to
+//! survive: after a few node timeouts, each slot accepts writes again.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use base::io::simulated::{self, HostId};
+use base::rng::Rng;
+use base::slots::Slot;
+use cluster::{Cluster, Node, NodeFlags};
+
+use super::faults::{Fault, Faults};
+use super::history::{Anomaly, Finding};
+use super::plan::{Plan, pick};
+use super::{Connection, Nodes, address, ask, healing, ms, sleep, spawn};
+
+/// The faults of one node during which service is promised.
+const SURVIVED: &[Fault] = &[
+    Fault::Kill,
+    Fault::PowerLoss,
+    Fault::Shutdown,
+    Fault::Terminate,
+    Fault::Pause,
+    Fault::Isolation,
+    Fault::LostVolume,
+    Fault::WrongDns,
+    Fault::ClockJump,
+    Fault::ClockLeap,
+];
+
+/// The faults that leave a node answering. With members or seeds, service is promised during these,
+/// too.
+const STALLS: &[Fault] = &[
+    Fault::FullDisk,
+    Fault::FailingDisk,
+    Fault::SlowDisk,
+    Fault::EndlessScript,
+    Fault::PartialIsolation,
+    Fault::CutLink,
+];
+
+/// More bytes than a full disk of the simulator has left.
+const FILLER_BYTES: usize = 2100;
+
+/// The time without service may be this many node timeouts, and [`ELECTION`].
+const TIMEOUTS: u32 = 3;
+/// The delays of an election do not depend on the node timeout. This is enough for a second try.
+const ELECTION: Duration = ms(4000);
+/// How often all nodes are asked for each write.
+const ROUNDS: u32 = 3;
+
+/// A shard with slots, as its primary sees it.
+struct Shard {
+    primary: HostId,
+    /// A key in one of the slots.
+    key: String,
+    /// The number of nodes, the primary included.
+    size: usize,
+}
+
+fn shards(nodes: &Nodes) -> Vec<Shard> {
+    let describe = |primary, cluster: &Cluster| {
+        let slots = cluster.slots().owned_by(cluster.myself()).filter(|it| !it.is_empty())?;
+        let mut keys = (0..).map(|number| format!("probe{number}"));
+        let key = keys.find(|key| slots.contains(Slot::of_key(key.as_bytes())))?;
+        let is_replica =
+            |node: &Node| node.replica_of == Some(cluster.myself()) && !node.is(NodeFlags::NOADDR);
+        let size = 1 + cluster.peers.nodes.iter().filter(|(_, node)| is_replica(node)).count();
+        Some(Shard { primary, key, size })
+    };
+    let shard = |node| nodes.look(node, |it| describe(node, it.core.cluster.as_ref()?))?;
+    nodes.deployed().into_iter().filter_map(shard).collect()
+}
+
+/// The nodes without which the cluster must go on (`guide/shards.md`, `guide/cluster.md`).
+fn dispensable(nodes: &Nodes, plan: &Plan, shards: &[Shard]) -> Vec<HostId> {
+    if shards.len() < 3 && shards.iter().any(|shard| shard.size < 3) {
+        return Vec::new();
+    }
+    let shard_of = |node| nodes.look(node, |it| Some(it.core.cluster.as_ref()?.me().shard));
+    let size_min = if plan.topology.has_quorum() { 3 } else { 2 };
+    let is_needed =
+        |node| shards.iter().any(|it| it.size < size_min && shard_of(it.primary) == shard_of(node));
+    nodes.deployed().into_iter().filter(|&node| !is_needed(node)).collect()
+}
+
+/// The longest time for which a replica tolerates a stalled primary. Earlier faults may have
+/// doubled it.
+fn stall_wait(nodes: &Nodes) -> Duration {
+    let wait_ms = |cluster: &Cluster| cluster.role.stall_wait_ms(&cluster.settings);
+    let of_node = |node| nodes.look(node, |it| it.core.cluster.as_deref().map(wait_ms))?;
+    ms(nodes.deployed().into_iter().filter_map(of_node).max().unwrap_or(0))
+}
+
+/// Strikes a healed cluster with one fault. Does nothing if the cluster can spare no node.
+pub async fn check(
+    nodes: &Nodes,
+    plan: &Plan,
+    faults: &Rc<Faults>,
+    rng: &mut Rng,
+) -> Result<(), Finding> {
+    // A replica that has just got its copy becomes a member.
+    sleep(plan.timeout).await;
+    let shards = shards(nodes);
+    let stalls = if plan.topology.has_quorum() || plan.autopilot.is_some() { STALLS } else { &[] };
+    let mut choices = Vec::new();
+    for node in dispensable(nodes, plan, &shards) {
+        let weight = if shards.iter().any(|shard| shard.primary == node) { 4 } else { 1 };
+        for &fault in SURVIVED.iter().chain(stalls).filter(|&&fault| faults.may_strike(fault, node))
+        {
+            choices.extend(vec![(fault, node); weight]);
+        }
+    }
+    if choices.is_empty() {
+        return Ok(());
+    }
+    let (fault, node) = pick(rng, &choices);
+    let doubled = if STALLS.contains(&fault) { stall_wait(nodes) } else { Duration::ZERO };
+    let limit = plan.timeout * TIMEOUTS + ELECTION + doubled.saturating_sub(plan.timeout);
+    simulated::trace(format_args!("!! the only fault is {fault:?} of node {node}"));
+    faults.strike_alone(fault, node, limit + plan.timeout, rng);
+    for &Shard { primary, ref key, .. } in &shards {
+        // Only a write shows that the disk is full.
+        let request = format!("SET {key} {}", "x".repeat(FILLER_BYTES));
+        spawn(async move { _ = ask(primary, &request).await });
+    }
+    sleep(limit).await;
+    let mut asked = nodes.deployed();
+    // The node with the fault may not answer, so it comes last.
+    asked.sort_by_key(|&it| it == node);
+    for Shard { primary, key, .. } in shards {
+        if !is_served(&asked, &key, plan.timeout / ROUNDS).await {
+            let evidence = format!(
+                "{limit:?} after {fault:?} of node {node}, nobody serves for node {primary}{}",
+                healing::last_lines(nodes)
+            );
+            return Err(Finding { anomaly: Anomaly::NoService, evidence });
+        }
+    }
+    Ok(())
+}
+
+async fn is_served(nodes: &[HostId], key: &str, patience: Duration) -> bool {
+    let write = async |node| {
+        Connection::open(address(node), patience).await?.call(&format!("SET {key} 1")).await
+    };
+    for _ in 0..ROUNDS {
+        for &node in nodes {
+            if write(node).await.is_ok_and(|reply| !reply.is_error()) {
+                return true;
+            }
+        }
+        sleep(patience / 2).await;
+    }
+    false
+}

@@ -1,0 +1,47 @@
+//! Clients, operators and faults are `async` functions, so that each reads from top to bottom. Each
+//! runs as a task of the operator's host.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use base::io::simulated;
+use base::io::worker::Step;
+
+use super::{OPERATOR, ms};
+
+/// Starts a task.
+pub fn spawn(work: impl Future<Output = ()> + 'static) {
+    let mut work = Box::pin(work);
+    // The world knows when a task is due, so the waker has nothing to do.
+    simulated::spawn(OPERATOR, move || {
+        match work.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(()) => Step::Done(()),
+            Poll::Pending => Step::Park,
+        }
+    });
+}
+
+/// Calls `attempt` after each event of the task, until it has a result. Returns `None` at the true
+/// time `deadline`.
+pub async fn on_events<T>(deadline: Duration, mut attempt: impl FnMut() -> Option<T>) -> Option<T> {
+    poll_fn(|_| match attempt() {
+        None if simulated::now() < deadline => {
+            simulated::wake_at(deadline);
+            Poll::Pending
+        }
+        result => Poll::Ready(result),
+    })
+    .await
+}
+
+pub async fn sleep(time: Duration) {
+    on_events(simulated::now() + time, || None::<()>).await;
+}
+
+/// Waits for a condition that causes no event.
+pub async fn until(mut is_met: impl FnMut() -> bool) {
+    while !is_met() {
+        sleep(ms(20)).await;
+    }
+}

@@ -1,0 +1,454 @@
+//! One database: its keys in one table per slot. A standalone node has one slot, a cluster node has
+//! 16,384. So the cost of counting, listing or deleting a slot depends only on the keys in it. The
+//! keyspace calls this module and adds all side effects. This module reads no clock, and knows no
+//! clients or events.
+
+use std::sync::Arc;
+
+use base::alloc::Mover;
+use base::limits::SLOTS;
+use base::rng::Rng;
+use base::slots::Slot;
+use base::slots::SlotSet;
+
+use super::Key;
+use super::audit::{self, Use};
+use super::field_expiry::{ExpiringHashes, next_expiry};
+use super::slot_counts::SlotCounts;
+use super::slot_table::{Counts, Marked, Probe, Removable, SlotTable, TableKind};
+use super::snapshot::Snapshot;
+use super::streams::StreamIndex;
+use crate::data::deadlines::Deadline;
+use crate::data::hashtable::Stats;
+use crate::data::prefetch::prefetch;
+use crate::value::Record;
+
+const SLOT_BITS: u32 = SLOTS.trailing_zeros();
+
+const _: () = assert!(SLOTS.is_power_of_two());
+
+/// The tables of a database, in the order of the slots.
+pub(super) type Tables = Vec<SlotTable>;
+
+pub struct Db {
+    /// The number of slots: 1 or `SLOTS`.
+    slots: usize,
+    /// The slot of all keys, if the database is unsharded.
+    only_slot: Option<Slot>,
+    /// Empty until the first key arrives.
+    tables: Tables,
+    counts: Counts,
+    /// The hidden slots, for counts that are created later.
+    hidden: Option<Arc<SlotSet>>,
+    /// The moving average of the keys' time to live, in milliseconds (INFO: avg_ttl).
+    pub(super) avg_ttl: i64,
+    expiry_walk: ExpiryWalk,
+}
+
+/// The slots that a cursor runs through.
+#[derive(Clone, Copy)]
+enum Among<'a> {
+    Visible(TableKind),
+    /// Visible and hidden slots: those of the set, or all.
+    Stored(Option<&'a SlotSet>),
+}
+
+/// The position of the active expiry, which visits the buckets in the order of their indexes. The
+/// order of SCAN is unsuitable here, because it visits all even indexes first. If the expiry did
+/// the same, it would first remove keys from the even buckets. Then the table would shrink while
+/// the odd buckets are still full.
+#[derive(Debug, Default)]
+struct ExpiryWalk {
+    slot: Slot,
+    bucket: u64,
+    /// The number of buckets to visit before the next slot.
+    left: usize,
+}
+
+impl Db {
+    pub(super) fn new(slots: usize, only_slot: Option<Slot>) -> Self {
+        Db {
+            slots,
+            only_slot,
+            tables: Vec::new(),
+            counts: Counts::default(),
+            hidden: None,
+            avg_ttl: 0,
+            expiry_walk: ExpiryWalk::default(),
+        }
+    }
+
+    /// An empty database of the same kind.
+    pub(super) fn new_alike(&self) -> Db {
+        Db::new(self.slots, self.only_slot)
+    }
+
+    /// The key with the slot that it has in this database.
+    #[inline(always)]
+    fn place<'a>(&self, key: &Key<'a>) -> Key<'a> {
+        Key { slot: self.only_slot.unwrap_or(key.slot), ..*key }
+    }
+
+    #[inline]
+    fn table(&self, slot: Slot) -> Option<&SlotTable> {
+        self.tables.get(slot.index())
+    }
+
+    #[inline]
+    pub(super) fn counts(&self, of: TableKind) -> &SlotCounts {
+        self.counts.of(of)
+    }
+
+    /// The hashes with fields that expire.
+    #[inline]
+    pub(super) fn field_expiries(&self) -> &ExpiringHashes {
+        &self.counts.fields
+    }
+
+    #[inline]
+    pub(super) fn streams(&self) -> &StreamIndex {
+        &self.counts.streams
+    }
+
+    /// Whether a key has a hash with a field that expires before `now_ms`.
+    #[inline]
+    pub(super) fn has_due_fields(&self, key: &Key<'_>, now_ms: i64) -> bool {
+        self.counts.fields.get(0).is_some_and(|first| first.at_ms < now_ms)
+            && self.get(key).and_then(next_expiry).is_some_and(|at_ms| at_ms < now_ms)
+    }
+
+    /// Returns a hash that has this entry in [`Db::field_expiries`].
+    pub(super) fn listed_hash(&self, deadline: Deadline<(Slot, u32)>) -> &Record {
+        let (slot, low_bits) = deadline.hint;
+        let found = self.tables[slot.index()].listed_hash(low_bits, deadline.at_ms);
+        found.expect("each deadline has a hash")
+    }
+
+    #[inline]
+    pub(super) fn get(&self, key: &Key<'_>) -> Option<&Record> {
+        audit::key(key.bytes, Use::Read);
+        self.table(self.place(key).slot)?.get(key)
+    }
+
+    #[inline]
+    pub(super) fn probe<'t>(
+        &'t mut self,
+        key: &Key<'_>,
+        now_ms: i64,
+        snapshot: &'t mut Snapshot,
+    ) -> Probe<'t> {
+        audit::key(key.bytes, Use::Read);
+        let key = &self.place(key);
+        match self.tables.get_mut(key.slot.index()) {
+            Some(table) => table.probe(key, now_ms, (&mut self.counts, snapshot)),
+            None => Probe::Vacant,
+        }
+    }
+
+    fn make_tables(&mut self) {
+        if self.tables.is_empty() {
+            self.tables.resize_with(self.slots, SlotTable::default);
+            self.counts = Counts::new(self.slots, self.counts.label);
+            if self.hidden.is_some() {
+                self.set_hidden(self.hidden.clone());
+            }
+        }
+    }
+
+    pub(super) fn set_hidden(&mut self, hidden: Option<Arc<SlotSet>>) {
+        for slot in self.hidden.iter().chain(&hidden).flat_map(|slots| slots.iter()) {
+            let is_hidden = hidden.as_ref().is_some_and(|hidden| hidden.contains(slot));
+            self.counts.keys.set_hidden(slot, is_hidden);
+            self.counts.expires.set_hidden(slot, is_hidden);
+        }
+        self.hidden = hidden;
+    }
+
+    /// The number of keys, including hidden ones.
+    pub(super) fn stored_keys(&self) -> usize {
+        self.counts.keys.total() + self.counts.keys.hidden_total()
+    }
+
+    /// Reserves space for `keys` keys, `expires` of which expire. Does this only for an empty
+    /// database of a standalone node. In cluster mode, the number of keys per slot is not known.
+    pub(super) fn reserve(&mut self, keys: usize, expires: usize) {
+        if self.slots == 1 && self.counts.keys.total() == 0 && keys > 0 {
+            self.make_tables();
+            self.tables[0].reserve(keys, expires);
+        }
+    }
+
+    /// Stores a record. Returns the old record of the key.
+    pub(super) fn insert(
+        &mut self,
+        key: &Key<'_>,
+        record: Record,
+        snapshot: &mut Snapshot,
+    ) -> Option<Record> {
+        audit::key(key.bytes, Use::Change);
+        self.make_tables();
+        let key = &self.place(key);
+        self.tables[key.slot.index()].insert(key, record, (&mut self.counts, snapshot))
+    }
+
+    /// Looks up `key` for removal, even if it has expired.
+    pub(super) fn removable<'t>(
+        &'t mut self,
+        key: &Key<'_>,
+        snapshot: &'t mut Snapshot,
+    ) -> Option<Removable<'t>> {
+        audit::key(key.bytes, Use::Read);
+        let key = &self.place(key);
+        self.tables.get_mut(key.slot.index())?.removable(key, (&mut self.counts, snapshot))
+    }
+
+    /// Takes out all tables. The database is empty afterwards.
+    pub(super) fn take_tables(&mut self) -> Tables {
+        audit::any_key(Use::Change);
+        let mut emptied = Db { hidden: self.hidden.take(), ..self.new_alike() };
+        emptied.set_label(self.label());
+        std::mem::replace(self, emptied).tables
+    }
+
+    /// Returns the index of this database at the start of the last snapshot. SWAPDB may have
+    /// changed the index since then.
+    pub(super) fn label(&self) -> usize {
+        self.counts.label
+    }
+
+    pub(super) fn set_label(&mut self, label: usize) {
+        self.counts.label = label;
+    }
+
+    /// Takes out the table of a slot. The slot is empty afterwards.
+    pub(super) fn take_slot(&mut self, slot: Slot) -> Option<SlotTable> {
+        audit::any_key(Use::Change);
+        let table = std::mem::take(self.tables.get_mut(slot.index())?);
+        self.counts.keys.clear_slot(slot);
+        self.counts.expires.clear_slot(slot);
+        self.counts.forget_table(slot, &table);
+        Some(table)
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
+        audit::any_key(Use::Read);
+        let next = |from| self.counts.keys.next_used(from);
+        let slots = std::iter::successors(next(Slot(0)), move |slot| next(Slot(slot.0 + 1)));
+        slots.flat_map(|slot| self.tables[slot.index()].iter())
+    }
+
+    pub(super) fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
+        audit::any_key(Use::Read);
+        self.table(slot).into_iter().flat_map(SlotTable::iter)
+    }
+
+    /// Visits one bucket and returns the cursor of the next one. A scan begins with the cursor 0
+    /// and has ended when 0 is returned. In cluster mode, the low bits of a cursor are the slot.
+    /// Any cursor is valid.
+    pub(super) fn scan_bucket(
+        &self,
+        of: TableKind,
+        cursor: u64,
+        visit: impl FnMut(&Record),
+    ) -> u64 {
+        audit::any_key(Use::Read);
+        let Some((slot, position)) = self.place_of(Among::Visible(of), cursor) else { return 0 };
+        let next = self.table(slot).map_or(0, |table| table.scan(of, position, visit));
+        self.cursor_of(Among::Visible(of), slot, next)
+    }
+
+    /// Works like [`Db::scan_bucket`] for all keys, also in hidden slots.
+    pub(super) fn scan_stored_bucket(&self, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
+        let Some((slot, position)) = self.place_of(Among::Stored(None), cursor) else { return 0 };
+        self.cursor_of(Among::Stored(None), slot, self.scan_slot_bucket(slot, position, visit))
+    }
+
+    /// Visits one bucket of the keys of a slot. Returns the next cursor in this slot, or 0.
+    pub(super) fn scan_slot_bucket(
+        &self,
+        slot: Slot,
+        cursor: u64,
+        visit: impl FnMut(&Record),
+    ) -> u64 {
+        audit::any_key(Use::Read);
+        self.table(slot).map_or(0, |table| table.scan(TableKind::Keys, cursor, visit))
+    }
+
+    /// Prefetches the memory that the next calls of [`Db::relocate_bucket`] read. Stops at the end
+    /// of a slot.
+    pub(super) fn prefetch_visits(&self, cursor: u64) {
+        if let Some((slot, position)) = self.place_of(Among::Stored(None), cursor)
+            && let Some(table) = self.table(slot)
+        {
+            table.prefetch_visits(position);
+        }
+    }
+
+    /// Visits some buckets of one slot like [`Db::scan_bucket`], in `slots` or in all slots, even
+    /// if they are hidden. `visit` may also set the marks of the records.
+    pub(super) fn visit_buckets(
+        &mut self,
+        slots: Option<&SlotSet>,
+        cursor: u64,
+        visit: impl FnOnce(Vec<Marked<'_>>),
+    ) -> u64 {
+        let Some((slot, position)) = self.place_of(Among::Stored(slots), cursor) else { return 0 };
+        let table = self.tables.get_mut(slot.index());
+        let (records, next) = table.map(|table| table.records_at(position)).unwrap_or_default();
+        visit(records);
+        self.cursor_of(Among::Stored(slots), slot, next)
+    }
+
+    /// Moves the memory of one bucket out of sparse pages: see [`SlotTable::relocate`]. Cursors are
+    /// those of [`Db::scan_bucket`].
+    pub(super) fn relocate_bucket(
+        &mut self,
+        of: TableKind,
+        cursor: u64,
+        mover: &mut Mover,
+        visit: impl FnMut(Marked<'_>, bool, &mut Mover),
+    ) -> u64 {
+        let Some((slot, position)) = self.place_of(Among::Visible(of), cursor) else { return 0 };
+        let table = self.tables.get_mut(slot.index());
+        let next = table.map_or(0, |table| table.relocate(of, position, mover, visit));
+        self.cursor_of(Among::Visible(of), slot, next)
+    }
+
+    /// The first slot with keys at or after `from`.
+    #[inline]
+    fn next_slot(&self, among: Among<'_>, from: Slot) -> Option<Slot> {
+        let keys = &self.counts.keys;
+        match among {
+            Among::Visible(of) => self.counts.of(of).next_used(from),
+            Among::Stored(None) => keys.next_stored(from),
+            Among::Stored(Some(slots)) => {
+                let after = |slot: &Slot| slots.next_from(Slot(slot.0 + 1));
+                std::iter::successors(slots.next_from(from), after).find(|&it| keys.in_slot(it) > 0)
+            }
+        }
+    }
+
+    /// Splits a cursor into its slot and the cursor of that slot's table.
+    fn place_of(&self, among: Among<'_>, cursor: u64) -> Option<(Slot, u64)> {
+        let slot_bits = self.slot_bits();
+        let from = Slot((cursor & ((1 << slot_bits) - 1)) as u16);
+        let slot = self.next_slot(among, from)?;
+        Some((slot, if slot == from { cursor >> slot_bits } else { 0 }))
+    }
+
+    /// Builds a cursor from a slot and the cursor `next` of its table.
+    fn cursor_of(&self, among: Among<'_>, slot: Slot, next: u64) -> u64 {
+        if next != 0 {
+            return (next << self.slot_bits()) | u64::from(slot.0);
+        }
+        // After the end of a slot, the scan continues with the next slot.
+        self.next_slot(among, Slot(slot.0 + 1)).map_or(0, |slot| u64::from(slot.0))
+    }
+
+    /// The number of low bits of a cursor that name its slot: 0 without cluster mode.
+    pub(super) fn slot_bits(&self) -> u32 {
+        if self.slots > 1 { SLOT_BITS } else { 0 }
+    }
+
+    /// Visits the next bucket of the keys that expire. Repeated calls visit all of them.
+    pub(super) fn visit_expiring(&mut self, visit: impl FnMut(&Record)) {
+        let counts = &self.counts.expires;
+        let walk = &mut self.expiry_walk;
+        if walk.left == 0 || counts.in_slot(walk.slot) == 0 || counts.is_hidden(walk.slot) {
+            let next = counts.next_used(Slot(walk.slot.0 + 1));
+            let Some(slot) = next.or_else(|| counts.next_used(Slot(0))) else { return };
+            let left = self.tables[slot.index()].expiring_buckets();
+            *walk = ExpiryWalk { slot, bucket: 0, left };
+        }
+        let ExpiryWalk { slot, bucket, .. } = *walk;
+        walk.bucket += 1;
+        walk.left -= 1;
+        let table = &mut self.tables[slot.index()];
+        // A snapshot may have announced keys that have expired before the load. Their empty buckets
+        // would use up the time of each cycle.
+        table.shrink_step();
+        table.scan(TableKind::Expires, bucket, visit);
+    }
+
+    /// Returns a random record. All records are equally likely.
+    pub(super) fn random(&self, of: TableKind, rng: &mut Rng) -> Option<&Record> {
+        audit::any_key(Use::Read);
+        self.table(self.random_slot(of, rng)?)?.random(of, rng)
+    }
+
+    /// Visits up to `count` records from random places.
+    pub(super) fn sample(
+        &self,
+        of: TableKind,
+        rng: &mut Rng,
+        count: usize,
+        mut visit: impl FnMut(&Record),
+    ) {
+        let mut left = count;
+        // A slot may have too few keys, so this loop may need several slots. It never needs more
+        // than `count`.
+        for _ in 0..count {
+            let Some(table) = self.random_slot(of, rng).and_then(|slot| self.table(slot)) else {
+                return;
+            };
+            table.sample(of, rng, left, |record| {
+                left = left.saturating_sub(1);
+                visit(record);
+            });
+            if left == 0 || self.slots == 1 {
+                return;
+            }
+        }
+    }
+
+    /// Returns a random slot. The probability of a slot is proportional to its number of keys.
+    fn random_slot(&self, of: TableKind, rng: &mut Rng) -> Option<Slot> {
+        let counts = self.counts.of(of);
+        let total = counts.total() as u64;
+        (total > 0).then(|| counts.slot_of_nth(rng.below(total) as usize))
+    }
+
+    /// Like the next two, this misses in an unsharded database, so that all others pay nothing.
+    #[inline]
+    pub(super) fn prefetch_table(&self, key: &Key<'_>) {
+        if let Some(table) = self.table(key.slot) {
+            prefetch(&raw const *table);
+        }
+    }
+
+    #[inline]
+    pub(super) fn prefetch_bucket(&self, key: &Key<'_>) {
+        if let Some(table) = self.table(key.slot) {
+            table.prefetch_bucket(key.hash);
+        }
+    }
+
+    #[inline]
+    pub(super) fn prefetch_record(&self, key: &Key<'_>) {
+        if let Some(table) = self.table(key.slot) {
+            table.prefetch_record(key.hash);
+        }
+    }
+
+    /// Returns the figures of each slot's table.
+    pub(super) fn shapes(&self, of: TableKind) -> impl Iterator<Item = Stats> {
+        self.tables.iter().map(move |table| table.stats(of))
+    }
+
+    /// Returns the size in bytes of the key tables and of the expiry tables. The records do not
+    /// count. The loop skips slots without keys, because their tables are empty.
+    pub(super) fn table_bytes(&self) -> [usize; 2] {
+        let Counts { keys, expires, .. } = &self.counts;
+        // The list has two tables per slot.
+        let list = self.tables.capacity() * size_of::<SlotTable>() / 2;
+        let mut bytes = [list + keys.heap_bytes(), list + expires.heap_bytes()];
+        let mut next = keys.next_stored(Slot(0));
+        while let Some(slot) = next {
+            let table = &self.tables[slot.index()];
+            bytes[0] += table.bytes(TableKind::Keys);
+            bytes[1] += table.bytes(TableKind::Expires);
+            next = keys.next_stored(Slot(slot.0 + 1));
+        }
+        bytes
+    }
+}

@@ -1,0 +1,277 @@
+//! Eviction: chooses keys to remove while memory is above maxmemory, and limits the time of each
+//! call. Runs before commands and at the end of turns. The caller passes the used memory. With
+//! `noeviction`, nothing is evicted.
+
+use base::io::budget::Slice;
+use base::rng::Rng;
+
+use super::Keyspace;
+use super::access::Access;
+use super::db::Db;
+use super::slot_table::TableKind;
+use crate::value::Record;
+
+/// The number of candidates that are kept between calls (Redis: EVPOOL_SIZE).
+const POOL: usize = 16;
+/// The number of evictions between two checks of the time.
+const KEYS_PER_LOOK: usize = 16;
+/// If this many sampling rounds find no candidate that still exists, a random key is evicted.
+const SAMPLING_ROUNDS: usize = 16;
+
+/// Which keys may be evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EvictionScope {
+    AllKeys,
+    /// Keys with an expiry.
+    Volatile,
+}
+
+/// maxmemory-policy: the order in which keys are evicted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum EvictionPolicy {
+    /// `noeviction`: nothing is evicted.
+    #[default]
+    NoEviction,
+    /// The least recently used key is evicted first.
+    Lru(EvictionScope),
+    /// The least frequently used key is evicted first.
+    Lfu(EvictionScope),
+    Random(EvictionScope),
+    /// `volatile-ttl`: the key that expires next is evicted first.
+    VolatileTtl,
+}
+
+impl EvictionPolicy {
+    /// `None` if no key may be evicted.
+    pub fn scope(self) -> Option<EvictionScope> {
+        match self {
+            EvictionPolicy::NoEviction => None,
+            EvictionPolicy::Lru(scope)
+            | EvictionPolicy::Lfu(scope)
+            | EvictionPolicy::Random(scope) => Some(scope),
+            EvictionPolicy::VolatileTtl => Some(EvictionScope::Volatile),
+        }
+    }
+
+    fn among(self) -> Option<TableKind> {
+        self.scope().map(|scope| match scope {
+            EvictionScope::AllKeys => TableKind::Keys,
+            EvictionScope::Volatile => TableKind::Expires,
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EvictionConfig {
+    /// The limit for used memory in bytes. 0 means no limit.
+    pub maxmemory: usize,
+    pub policy: EvictionPolicy,
+    /// maxmemory-samples: the number of keys that are compared for each eviction.
+    pub samples: usize,
+    /// maxmemory-eviction-tenacity, 0 to 100: a greater value allows more time per call.
+    pub tenacity: u32,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Evicted {
+    /// Memory is below the limit.
+    Enough,
+    /// Memory is above the limit. More keys can be evicted, or the helper thread is freeing memory.
+    /// The caller must call again soon.
+    StillRunning,
+    /// Memory is above the limit and no key can be evicted.
+    Failed,
+}
+
+#[derive(Debug)]
+struct Candidate {
+    /// The candidate with the highest score is evicted first.
+    score: u64,
+    db: usize,
+    key: Box<[u8]>,
+}
+
+/// The state of eviction between two calls.
+#[derive(Debug, Default)]
+pub(super) struct Evictor {
+    /// At most `POOL` candidates in ascending order of their scores. Their keys may have been
+    /// removed since.
+    pool: Vec<Candidate>,
+    next_db: usize,
+}
+
+/// Returns the time limit of a call in microseconds. `None` means no limit.
+fn time_limit_us(tenacity: u32) -> Option<u64> {
+    match tenacity {
+        0..=10 => Some(50 * u64::from(tenacity)),
+        11..=99 => Some((500.0 * 1.15f64.powi(tenacity as i32 - 10)) as u64),
+        _ => None,
+    }
+}
+
+impl Keyspace {
+    /// Evicts keys until `used_memory` is below the limit, or until the time limit of
+    /// `config.tenacity`. The caller subtracts memory that does not count, such as the output for
+    /// replicas. `clock_us` is the monotonic clock.
+    pub fn perform_evictions(
+        &mut self,
+        config: &EvictionConfig,
+        used_memory: usize,
+        clock_us: impl Fn() -> u64,
+    ) -> Evicted {
+        let result = self.evict(config, used_memory, &clock_us);
+        let stats = &mut self.effects.stats;
+        match (result, stats.eviction_exceeded_since_us) {
+            (Evicted::Enough, Some(since)) => {
+                stats.eviction_exceeded_us += clock_us().saturating_sub(since);
+                stats.eviction_exceeded_since_us = None;
+            }
+            (Evicted::StillRunning | Evicted::Failed, None) => {
+                stats.eviction_exceeded_since_us = Some(clock_us());
+            }
+            _ => {}
+        }
+        result
+    }
+
+    fn evict(
+        &mut self,
+        config: &EvictionConfig,
+        used_memory: usize,
+        clock_us: &impl Fn() -> u64,
+    ) -> Evicted {
+        // Memory that the helper thread will free soon counts as free.
+        let used = used_memory.saturating_sub(self.effects.bin.pending_bytes());
+        if config.maxmemory == 0 || used <= config.maxmemory {
+            return Evicted::Enough;
+        }
+        let excess = used - config.maxmemory;
+        let slice = Slice::with_clock(clock_us, time_limit_us(config.tenacity).unwrap_or(u64::MAX));
+        let (mut freed, mut keys) = (0, 0usize);
+        while freed < excess {
+            match self.evict_one(config) {
+                Some(bytes) => freed += bytes,
+                None if self.effects.bin.is_pending() => return Evicted::StillRunning,
+                None => return Evicted::Failed,
+            }
+            keys += 1;
+            if keys.is_multiple_of(KEYS_PER_LOOK) && slice.is_over() {
+                return Evicted::StillRunning;
+            }
+        }
+        Evicted::Enough
+    }
+
+    /// Evicts one key. Returns the bytes that are freed, now or later.
+    fn evict_one(&mut self, config: &EvictionConfig) -> Option<usize> {
+        let (db, bytes) = self.choose_victim(config)?;
+        let key = self.key(&bytes);
+        let removable = self.dbs[db].removable(&key, &mut self.snapshot)?;
+        let freed = removable.heap_bytes();
+        self.effects.evicted(db, &key, removable.remove());
+        Some(freed)
+    }
+
+    /// Whether `policy` allows the eviction of any key.
+    pub fn can_evict(&self, policy: EvictionPolicy) -> bool {
+        policy.among().is_some_and(|of| self.dbs.iter().any(|db| db.counts(of).total() > 0))
+    }
+
+    fn choose_victim(&mut self, config: &EvictionConfig) -> Option<(usize, Box<[u8]>)> {
+        let of = config.policy.among()?;
+        if !self.can_evict(config.policy) {
+            return None;
+        }
+        if !matches!(config.policy, EvictionPolicy::Random(_)) {
+            for _ in 0..SAMPLING_ROUNDS {
+                self.fill_pool(config, of);
+                if let Some(best) = self.best_of_pool(of) {
+                    return Some(best);
+                }
+            }
+        }
+        self.random_victim(of)
+    }
+
+    fn fill_pool(&mut self, config: &EvictionConfig, of: TableKind) {
+        let Keyspace { dbs, evictor, access, rng, .. } = self;
+        for (index, db) in dbs.iter().enumerate() {
+            if db.counts(of).total() > 0 {
+                evictor.sample(config, db, index, access, rng);
+            }
+        }
+    }
+
+    /// Removes and returns the best candidate whose key still exists.
+    fn best_of_pool(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
+        while let Some(Candidate { db, key, .. }) = self.evictor.pool.pop() {
+            let name = self.key(&key);
+            let stored = self.dbs.get(db).and_then(|keys| keys.get(&name));
+            if let Some(record) = stored
+                && !self.is_hidden(name.slot)
+                && (of == TableKind::Keys || record.has_expire())
+            {
+                return Some((db, key));
+            }
+        }
+        None
+    }
+
+    /// Returns a random key. Takes the databases in turn and skips empty ones.
+    fn random_victim(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
+        let all = self.dbs.len();
+        for _ in 0..all {
+            self.evictor.next_db = (self.evictor.next_db + 1) % all;
+            let db = self.evictor.next_db;
+            if let Some(record) = self.dbs[db].random(of, &mut self.rng) {
+                return Some((db, record.key().into()));
+            }
+        }
+        None
+    }
+}
+
+impl Evictor {
+    fn sample(
+        &mut self,
+        config: &EvictionConfig,
+        db: &Db,
+        index: usize,
+        access: &Access,
+        rng: &mut Rng,
+    ) {
+        let Some(of) = config.policy.among() else { return };
+        db.sample(of, rng, config.samples, |record| {
+            self.offer(score(config.policy, record, access), index, record.key());
+        });
+    }
+
+    /// Adds a candidate if the pool has room or if its score is above the lowest one.
+    fn offer(&mut self, score: u64, db: usize, key: &[u8]) {
+        let at = self.pool.partition_point(|candidate| candidate.score < score);
+        let full = self.pool.len() == POOL;
+        if full && at == 0 {
+            return;
+        }
+        let key = key.into();
+        if full {
+            self.pool[..at].rotate_left(1);
+            self.pool[at - 1] = Candidate { score, db, key };
+        } else {
+            self.pool.insert(at, Candidate { score, db, key });
+        }
+    }
+}
+
+fn score(policy: EvictionPolicy, record: &Record, access: &Access) -> u64 {
+    match policy {
+        EvictionPolicy::Lru(_) => access.idle_ms(record),
+        EvictionPolicy::Lfu(_) => 255 - u64::from(access.frequency(record)),
+        EvictionPolicy::VolatileTtl => {
+            // Maps the expiry to an unsigned number, preserving the order. The earliest expiry gets
+            // the highest score.
+            u64::MAX - record.expire_at().unwrap_or(i64::MAX).cast_unsigned().wrapping_add(1 << 63)
+        }
+        EvictionPolicy::NoEviction | EvictionPolicy::Random(_) => 0,
+    }
+}

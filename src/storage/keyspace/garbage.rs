@@ -1,0 +1,181 @@
+//! Removed data that the event loop does not free itself, because that would take long or because a
+//! command demands it. The node sends this data to its helper thread. This module also keeps the
+//! lazyfree counters of INFO.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use base::alloc;
+use base::limits::{FREE_NOW_BYTES_MAX, FREE_NOW_EFFORT_MAX, LAZYFREE_THRESHOLD};
+
+use super::db::Tables;
+use super::slot_table::SlotTable;
+use crate::value::{Record, Value};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Free {
+    /// Frees at once (DEL, FLUSHALL SYNC). Very large values still go to the helper thread, but
+    /// INFO does not count them.
+    #[default]
+    Now,
+    /// Frees in the helper thread (UNLINK, FLUSHALL ASYNC). INFO counts the objects.
+    Lazily,
+}
+
+impl Free {
+    /// `Lazily` if a directive such as lazyfree-lazy-user-del is `yes`.
+    pub fn lazily_if(lazy: bool) -> Self {
+        if lazy { Free::Lazily } else { Free::Now }
+    }
+}
+
+enum Contents {
+    Value(Value),
+    Tables(Tables),
+    /// Old elements and records that a snapshot no longer needs.
+    Kept(Box<dyn Send>),
+}
+
+/// Removed data that another thread frees.
+pub struct Garbage {
+    /// `None` only during `drop`.
+    contents: Option<Contents>,
+    size: Size,
+    freed: Arc<Freed>,
+}
+
+/// The size of garbage, for INFO and eviction.
+#[derive(Clone, Copy, Default)]
+struct Size {
+    pieces: usize,
+    /// The number of objects that INFO counts.
+    objects: usize,
+    /// The size of values in bytes. 0 for whole tables, because their size is not known.
+    bytes: usize,
+}
+
+#[derive(Default)]
+struct Freed {
+    pieces: AtomicUsize,
+    objects: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+impl Garbage {
+    pub(super) fn tables(&self) -> &[SlotTable] {
+        match &self.contents {
+            Some(Contents::Tables(tables)) => tables,
+            Some(Contents::Value(_) | Contents::Kept(_)) | None => &[],
+        }
+    }
+}
+
+impl Drop for Garbage {
+    fn drop(&mut self) {
+        match self.contents.take() {
+            Some(Contents::Value(value)) => drop(value),
+            Some(Contents::Tables(tables)) => drop(tables),
+            Some(Contents::Kept(kept)) => drop(kept),
+            None => {}
+        }
+        alloc::publish_thread();
+        self.freed.pieces.fetch_add(self.size.pieces, Relaxed);
+        self.freed.objects.fetch_add(self.size.objects, Relaxed);
+        self.freed.bytes.fetch_add(self.size.bytes, Relaxed);
+    }
+}
+
+/// Garbage that waits for the helper thread, and counters.
+#[derive(Default)]
+pub(super) struct Bin {
+    waiting: Vec<Garbage>,
+    discarded: Size,
+    freed: Arc<Freed>,
+    /// The value of `freed.objects` at the last reset of the statistics.
+    freed_before: usize,
+}
+
+impl Bin {
+    pub(super) fn take(&mut self) -> Vec<Garbage> {
+        std::mem::take(&mut self.waiting)
+    }
+
+    pub(super) fn is_pending(&self) -> bool {
+        self.discarded.pieces > self.freed.pieces.load(Relaxed)
+    }
+
+    /// Returns the number of objects that were discarded lazily and are not freed yet (INFO:
+    /// lazyfree_pending_objects).
+    pub(super) fn pending_objects(&self) -> usize {
+        self.discarded.objects.saturating_sub(self.freed.objects.load(Relaxed))
+    }
+
+    pub(super) fn pending_bytes(&self) -> usize {
+        self.discarded.bytes.saturating_sub(self.freed.bytes.load(Relaxed))
+    }
+
+    /// Returns the number of objects that were freed lazily (INFO: lazyfreed_objects).
+    pub(super) fn freed_objects(&self) -> usize {
+        self.freed.objects.load(Relaxed) - self.freed_before
+    }
+
+    pub(super) fn reset_stats(&mut self) {
+        self.freed_before = self.freed.objects.load(Relaxed);
+    }
+
+    pub(super) fn discard_record(&mut self, record: Record, free: Free) {
+        if let Some(value) = record.into_boxed() {
+            self.discard_value(value, free);
+        }
+    }
+
+    pub(super) fn discard_value(&mut self, value: Value, free: Free) {
+        let effort = value.free_effort();
+        let lazily = free == Free::Lazily && effort > LAZYFREE_THRESHOLD;
+        let bytes = value.heap_bytes();
+        if lazily || effort > FREE_NOW_EFFORT_MAX || bytes > FREE_NOW_BYTES_MAX {
+            self.push(Contents::Value(value), usize::from(lazily), bytes);
+        }
+    }
+
+    /// Discards data that was kept for a snapshot.
+    pub(super) fn discard_kept(&mut self, kept: Box<dyn Send>, bytes: usize) {
+        self.push(Contents::Kept(kept), 0, bytes);
+    }
+
+    /// Wraps whole tables with `keys` keys, so that the caller can decide who frees them.
+    pub(super) fn wrap_tables(&mut self, tables: Tables, keys: usize, free: Free) -> Garbage {
+        let objects = if free == Free::Lazily { keys } else { 0 };
+        self.wrap(Contents::Tables(tables), objects, 0)
+    }
+
+    /// Discards whole tables with `keys` keys.
+    pub(super) fn discard_tables(&mut self, tables: Tables, keys: usize, free: Free) {
+        if tables.is_empty() {
+            return;
+        }
+        let lazily = free == Free::Lazily;
+        let records = || tables.iter().flat_map(|table| table.iter());
+        if lazily
+            || keys > FREE_NOW_EFFORT_MAX
+            || records().map(Record::heap_bytes).sum::<usize>() > FREE_NOW_BYTES_MAX
+        {
+            let objects = if lazily { keys } else { 0 };
+            self.push(Contents::Tables(tables), objects, 0);
+        }
+    }
+
+    fn push(&mut self, contents: Contents, objects: usize, bytes: usize) {
+        let garbage = self.wrap(contents, objects, bytes);
+        self.waiting.push(garbage);
+    }
+
+    fn wrap(&mut self, contents: Contents, objects: usize, bytes: usize) -> Garbage {
+        let size = Size { pieces: 1, objects, bytes };
+        self.discarded.pieces += 1;
+        self.discarded.objects += objects;
+        self.discarded.bytes += bytes;
+        let freed = Arc::clone(&self.freed);
+        Garbage { contents: Some(contents), size, freed }
+    }
+}

@@ -1,0 +1,127 @@
+//! The expiry of keys that clients write on a writable replica (Redis: slaveKeysWithExpire). A
+//! replica normally leaves expiry to its primary, but the primary does not know these keys. So the
+//! replica lists them by the next expiry of the key or of one of its fields.
+
+use std::collections::BTreeSet;
+
+use base::io::budget::Slice;
+use base::limits::EXPIRE_SLICE_US;
+
+use super::Keyspace;
+use super::expiry_index::ExpiryIndex;
+use super::field_expiry::next_expiry;
+
+/// The keys that clients have written on a writable replica.
+#[derive(Debug, Default)]
+pub(super) struct LocalKeys {
+    /// Whether changes come from a client of a writable replica.
+    pub(super) is_recording: bool,
+    /// The changed keys that are not scheduled yet, with their databases.
+    written: BTreeSet<(usize, Box<[u8]>)>,
+    /// The keys with an expiry, for each database. The list is empty until the first key.
+    scheduled: Vec<ExpiryIndex>,
+}
+
+impl LocalKeys {
+    /// Records a key that a command has changed.
+    #[inline]
+    pub(super) fn note(&mut self, db: usize, key: &[u8]) {
+        if self.is_recording {
+            self.record(db, key);
+        }
+    }
+
+    #[cold]
+    fn record(&mut self, db: usize, key: &[u8]) {
+        self.written.insert((db, key.into()));
+    }
+
+    /// Forgets the keys of a database that was emptied.
+    pub(super) fn clear(&mut self, db: usize) {
+        if let Some(index) = self.scheduled.get_mut(db) {
+            *index = ExpiryIndex::default();
+        }
+    }
+
+    /// Moves the keys of two databases that have swapped their contents. All written keys must be
+    /// scheduled.
+    pub(super) fn swap(&mut self, a: usize, b: usize) {
+        debug_assert!(self.written.is_empty());
+        if !self.scheduled.is_empty() {
+            self.scheduled.swap(a, b);
+        }
+    }
+}
+
+impl Keyspace {
+    /// Whether clients have ever written keys while this node was a replica.
+    #[inline]
+    pub fn has_local_keys(&self) -> bool {
+        !(self.effects.local.written.is_empty() && self.effects.local.scheduled.is_empty())
+    }
+
+    pub(super) fn has_due_local_keys(&self) -> bool {
+        let mut scheduled = self.effects.local.scheduled.iter();
+        !self.snapshot.is_full() && scheduled.any(|keys| keys.next_due(None, self.now_ms).is_some())
+    }
+
+    /// Returns the number of scheduled keys (INFO: slave_expires_tracked_keys).
+    pub fn local_expires_len(&self) -> usize {
+        self.effects.local.scheduled.iter().map(ExpiryIndex::len).sum()
+    }
+
+    /// Schedules the keys that were written since the last call. Returns their number.
+    pub fn schedule_local_keys(&mut self) -> usize {
+        let written = std::mem::take(&mut self.effects.local.written);
+        written.iter().for_each(|(db, name)| self.schedule(*db, name));
+        written.len()
+    }
+
+    /// Lists a key with its next expiry. A key without an expiry leaves the list.
+    fn schedule(&mut self, db: usize, name: &[u8]) {
+        let record = self.peek_stored(db, &self.key(name));
+        let times = record.into_iter().flat_map(|record| [record.expire_at(), next_expiry(record)]);
+        let next = times.flatten().min();
+        let scheduled = &mut self.effects.local.scheduled;
+        scheduled.resize_with(self.dbs.len(), ExpiryIndex::default);
+        match next {
+            Some(at_ms) => scheduled[db].set(name, at_ms),
+            None => scheduled[db].forget(name),
+        }
+    }
+
+    /// Removes scheduled keys and fields that have expired, for one slice of time. Visits at least
+    /// `keys_min` keys, so that expiry keeps up with the writers. Returns whether keys are left.
+    pub fn expire_local_keys(&mut self, keys_min: usize, clock_us: impl Fn() -> u64) -> bool {
+        if self.snapshot.is_full() {
+            return false;
+        }
+        let slice = Slice::with_clock(clock_us, EXPIRE_SLICE_US);
+        let mut visited = 0;
+        for db in 0..self.effects.local.scheduled.len() {
+            while let Some((_, name)) = self.effects.local.scheduled[db].next_due(None, self.now_ms)
+            {
+                if visited > keys_min && slice.is_over() {
+                    return true;
+                }
+                self.expire_local_key(db, &name.clone());
+                visited += 1;
+            }
+        }
+        false
+    }
+
+    /// The primary may have changed the key since it was scheduled, so its record decides.
+    fn expire_local_key(&mut self, db: usize, name: &[u8]) {
+        let (key, now_ms) = (self.key(name), self.now_ms);
+        let record = self.peek_stored(db, &key);
+        if record.is_some_and(|record| record.is_expired(now_ms)) {
+            if let Some(removable) = self.dbs[db].removable(&key, &mut self.snapshot) {
+                self.effects.expired(db, &key, removable.remove());
+            }
+        } else if record.and_then(next_expiry).is_some_and(|at_ms| at_ms < now_ms) {
+            self.expire_fields(db, &key);
+        }
+        self.schedule(db, name);
+    }
+}

@@ -1,0 +1,928 @@
+//! All databases of a node. Every access to a key goes through this module. The module also does
+//! everything that follows from an access: expiry, statistics, access times, events, broken
+//! watches, freeing of memory. The caller sets the time with [`Keyspace::set_now`]. Clients appear
+//! here only as IDs that watch keys or wait for them.
+//!
+//! A database is one hash table, or in cluster mode one table per slot (`slot_table.rs`). So the
+//! cost of work on a slot depends only on its keys. Keys with an expiry are also in a second table,
+//! and hashes with expiring fields are listed by their next expiry (`field_expiry.rs`).
+//!
+//! The caller must check database indexes. An index out of range panics.
+//!
+//! `snapshot.rs` keeps the old state of a key before a command changes the key: a copy, shared
+//! nodes, pages, or single elements (`frozen.rs`). `eviction.rs` chooses victims. `streams.rs`
+//! lists the streams that need a format of Redis 8.
+
+mod access;
+pub mod audit;
+mod db;
+mod defrag;
+pub mod deletions;
+mod effects;
+pub mod events;
+pub mod eviction;
+pub mod expiry;
+mod expiry_index;
+mod field_expiry;
+mod frozen;
+mod garbage;
+mod hidden;
+pub mod journal;
+mod local_expiry;
+mod sharding;
+mod slot_counts;
+mod slot_table;
+pub mod snapshot;
+mod streams;
+pub mod waiting;
+mod walk;
+pub mod watched;
+mod whole;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use access::Access;
+pub use access::AccessMode;
+use base::hash::hash;
+use base::limits::SLOTS;
+use base::resp::Blob;
+use base::rng::Rng;
+use base::slots::{Slot, SlotFinder, SlotKeys, SlotSet};
+use bitflags::bitflags;
+use db::Db;
+use defrag::Defrag;
+pub use defrag::DefragStats;
+use deletions::Deletion;
+use effects::Effects;
+pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
+use events::{Event, EventClass};
+pub use garbage::{Free, Garbage};
+use journal::Cause;
+pub use journal::Listeners;
+pub use sharding::Sharding;
+pub use slot_table::RecordMut;
+use slot_table::{Probe, TableKind};
+use snapshot::Snapshot;
+use waiting::{ReadyKey, Serving, WaitFor, WaiterId};
+use watched::WatcherId;
+pub use whole::Databases;
+
+use crate::value::{NewValue, Record, Text, Type, Value};
+
+/// A key of a request with its hash and slot, which are computed once.
+#[derive(Clone, Copy, Debug)]
+pub struct Key<'a> {
+    bytes: &'a [u8],
+    hash: u64,
+    /// The slot in a sharded database. A batch of requests hashes its keys before a SELECT in it
+    /// has run, so only [`Keyspace::slot_of`] knows the real slot.
+    slot: Slot,
+}
+
+impl<'a> Key<'a> {
+    #[inline]
+    fn new(bytes: &'a [u8], cluster: bool) -> Self {
+        let slot = if cluster { Slot::of_key(bytes) } else { Slot(0) };
+        Key { bytes, hash: hash(bytes), slot }
+    }
+
+    #[inline]
+    pub fn bytes(&self) -> &'a [u8] {
+        self.bytes
+    }
+
+    #[inline]
+    pub fn hash(&self) -> u64 {
+        self.hash
+    }
+}
+
+bitflags! {
+    /// Side effects that a lookup must not have.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+    pub struct Lookup: u8 {
+        /// Do not update the access time and counter.
+        const NOTOUCH = 1;
+        /// Count neither a hit nor a miss.
+        const NOSTATS = 1 << 1;
+        /// Do not report a `keymiss` event.
+        const NONOTIFY = 1 << 2;
+        /// Hide an expired key, but do not remove it.
+        const NOEXPIRE = 1 << 3;
+    }
+}
+
+/// What happens to expired keys.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ExpireMode {
+    /// Reads and writes remove them.
+    #[default]
+    Remove,
+    /// They are hidden but not removed. Used while clients are paused. Also used on a read-only
+    /// replica, because its primary removes the keys.
+    Hide,
+    /// Reads hide them, writes remove them. Used on a writable replica.
+    RemoveOnWrite,
+    /// Reads hide them, writes remove them, and nothing else removes them. Used in `import-mode`.
+    Import,
+    /// They count as normal keys. Used while loading, and for commands from the primary.
+    Ignore,
+    /// They count as normal keys until the log has their deletion, which this node may not write
+    /// now. Replaces `Hide` under the promise of `min-replicas-to-ack`.
+    Await,
+}
+
+impl ExpireMode {
+    /// Whether a write removes an expired key.
+    #[inline]
+    fn removes_on_write(self) -> bool {
+        matches!(self, ExpireMode::Remove | ExpireMode::RemoveOnWrite | ExpireMode::Import)
+    }
+}
+
+/// The expiry of a key after its value is set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expiry {
+    /// The old expiry stays.
+    Keep,
+    /// The key does not expire.
+    None,
+    /// The key expires at this time, in milliseconds since the Unix epoch.
+    At(i64),
+}
+
+/// All databases of a node.
+pub struct Keyspace {
+    dbs: Vec<Db>,
+    cluster: bool,
+    sharding: Sharding,
+    now_ms: i64,
+    expire_mode: ExpireMode,
+    /// See [`Keyspace::logs_shown_expiry`].
+    logs_shown_expiry: bool,
+    access: Access,
+    effects: Effects,
+    snapshot: Snapshot,
+    defrag: Defrag,
+    expirer: expiry::Expirer,
+    evictor: eviction::Evictor,
+    rng: Rng,
+    /// `None` if no slot is hidden (`hidden.rs`).
+    hidden: Option<Arc<SlotSet>>,
+    flushes: u64,
+    /// The flushes of unsharded databases, which concern only one slot.
+    slot_flushes: BTreeMap<Slot, u64>,
+    /// Changes since the last save (Redis: server.dirty). Only handlers of commands increase it.
+    pub dirty: u64,
+}
+
+impl Keyspace {
+    #[cfg(any(test, feature = "testing"))]
+    pub fn new(databases: usize, cluster: bool) -> Self {
+        Keyspace::with_sharding(databases, cluster.then(Sharding::default))
+    }
+
+    /// `sharding` is `None` without cluster mode.
+    pub fn with_sharding(databases: usize, sharding: Option<Sharding>) -> Self {
+        let (cluster, sharding) = (sharding.is_some(), sharding.unwrap_or_default());
+        let slots = if cluster { SLOTS } else { 1 };
+        Keyspace {
+            dbs: (0..databases).map(|db| Db::new(slots, sharding.slot_of_db(db))).collect(),
+            cluster,
+            sharding,
+            now_ms: 0,
+            expire_mode: ExpireMode::default(),
+            logs_shown_expiry: false,
+            access: Access::new(),
+            effects: Effects::new(databases),
+            snapshot: Snapshot::default(),
+            defrag: Defrag::default(),
+            expirer: expiry::Expirer::default(),
+            evictor: eviction::Evictor::default(),
+            rng: Rng::from_entropy(),
+            hidden: None,
+            flushes: 0,
+            slot_flushes: BTreeMap::new(),
+            dirty: 0,
+        }
+    }
+
+    /// Sets the seed for random keys and samples.
+    pub fn seed(&mut self, seed: u64) {
+        self.rng = Rng::seeded(seed);
+    }
+
+    /// Sets the time for all lookups, in milliseconds since the Unix epoch. The time must not
+    /// change during an execution unit, so that no key expires in the middle of the unit.
+    #[inline]
+    pub fn set_now(&mut self, now_ms: u64) {
+        self.now_ms = now_ms as i64;
+        self.access.set_now(self.now_ms);
+        if self.snapshot.is_active() {
+            self.snapshot.set_clock(&self.access);
+        }
+    }
+
+    pub fn databases(&self) -> usize {
+        self.dbs.len()
+    }
+
+    /// Whether each slot has its own table.
+    pub fn is_cluster(&self) -> bool {
+        self.cluster
+    }
+
+    #[inline]
+    pub fn sharding(&self) -> Sharding {
+        self.sharding
+    }
+
+    /// The number of databases that the ordinary port shows: all but the unsharded ones.
+    pub fn ordinary_databases(&self) -> usize {
+        self.sharding.count_sharded(self.dbs.len())
+    }
+
+    /// The slot of all keys of a database, if they have the same. That is 0 without cluster mode.
+    #[inline]
+    pub fn slot_of_db(&self, db: usize) -> Option<Slot> {
+        if self.cluster { self.sharding.slot_of_db(db) } else { Some(Slot(0)) }
+    }
+
+    /// The slot of a key. Always 0 without cluster mode.
+    #[inline]
+    pub fn slot_of(&self, db: usize, key: &Key<'_>) -> Slot {
+        self.sharding.slot_of_db(db).unwrap_or(key.slot)
+    }
+
+    /// Whether this node can hold a database of a file or a node with the sharding `theirs`.
+    pub fn can_hold(&self, db: usize, theirs: Sharding) -> bool {
+        let is_same = self.sharding.is_unsharded(db) == theirs.is_unsharded(db);
+        db < self.dbs.len() && (is_same || !self.cluster)
+    }
+
+    /// Hashes a key. Call this once for each key of a request.
+    #[inline]
+    pub fn key<'a>(&self, bytes: &'a [u8]) -> Key<'a> {
+        Key::new(bytes, self.cluster)
+    }
+
+    /// Does the same as [`Keyspace::key`] for one of many keys.
+    #[inline(always)]
+    pub fn next_key<'a>(&self, bytes: &'a [u8], slots: &mut SlotFinder<'a>) -> Key<'a> {
+        let slot = if self.cluster { slots.slot_of(bytes) } else { Slot(0) };
+        Key { bytes, hash: hash(bytes), slot }
+    }
+
+    // ---- settings
+
+    pub fn expire_mode(&self) -> ExpireMode {
+        self.expire_mode
+    }
+
+    pub fn set_expire_mode(&mut self, mode: ExpireMode) {
+        self.expire_mode = mode;
+        self.effects.local.is_recording = mode == ExpireMode::RemoveOnWrite;
+    }
+
+    /// Whether a command must remove each expired key or field that it treats as missing. Merely
+    /// skipping one is faster, but a node with another clock would show it again.
+    pub fn logs_shown_expiry(&self) -> bool {
+        self.logs_shown_expiry
+    }
+
+    pub fn set_logs_shown_expiry(&mut self, logs: bool) {
+        self.logs_shown_expiry = logs;
+    }
+
+    /// Sets whether each record holds an LRU time or an LFU counter. Both use the same access bits
+    /// of a record. As in Redis, existing records are not converted.
+    pub fn set_access_mode(&mut self, mode: AccessMode) {
+        self.access.mode = mode;
+    }
+
+    /// Sets whether lookups update access times. False for CLIENT NO-TOUCH.
+    #[inline]
+    pub fn set_touching(&mut self, touching: bool) {
+        self.access.enabled = touching;
+    }
+
+    /// Sets the classes of events to publish. `classes` must also contain a kind of channel (such
+    /// as K in notify-keyspace-events). Otherwise no events are published.
+    pub fn set_events(&mut self, classes: EventClass) {
+        let published = classes.intersects(EventClass::CHANNELS);
+        self.effects.events.enabled = if published { classes } else { EventClass::empty() };
+    }
+
+    pub fn set_lazy_free(&mut self, lazy: LazyFree) {
+        self.effects.lazy = lazy;
+    }
+
+    /// Measures how long removals of expired and evicted keys take. `clock_us` reads the monotonic
+    /// clock. `None` ends the measuring.
+    pub fn time_removals(&mut self, clock_us: Option<fn() -> u64>) {
+        self.effects.removals.clock_us = clock_us;
+    }
+
+    /// Returns the slowest removals since the last call.
+    pub fn take_slowest_removals(&mut self) -> SlowestRemovals {
+        std::mem::take(&mut self.effects.removals.slowest)
+    }
+
+    /// Sets whether the removals of expired and evicted keys are collected for the log.
+    pub fn note_deletions(&mut self, noted: bool) {
+        self.effects.deletions.noted = noted;
+    }
+
+    /// Whether collected deletions wait to be added to the log.
+    #[inline]
+    pub fn has_deletions(&self) -> bool {
+        !self.effects.deletions.is_empty()
+    }
+
+    /// Returns the collected deletions, oldest first.
+    pub fn take_deletions(&mut self) -> Vec<Deletion> {
+        self.effects.deletions.take()
+    }
+
+    // ---- lookups
+
+    /// Returns the cutoff time: a key with an earlier expiry counts as expired.
+    #[inline]
+    fn expiry_clock(&self) -> i64 {
+        let counts = matches!(self.expire_mode, ExpireMode::Ignore | ExpireMode::Await);
+        if counts { i64::MIN } else { self.now_ms }
+    }
+
+    /// Looks up a key for reading. An expired key counts as missing, and [`ExpireMode`] decides
+    /// whether it is removed. Counts a hit or a miss, reports `keymiss`, and updates the access
+    /// time.
+    #[inline]
+    pub fn lookup_read(&mut self, db: usize, key: &Key<'_>) -> Option<&Record> {
+        self.lookup_read_with(db, key, Lookup::empty())
+    }
+
+    /// Does the same as [`Keyspace::lookup_read`], but `flags` switches side effects off. TTL, TYPE
+    /// and EXISTS use NOTOUCH. OBJECT uses NOTOUCH and NONOTIFY.
+    #[inline]
+    pub fn lookup_read_with(&mut self, db: usize, key: &Key<'_>, flags: Lookup) -> Option<&Record> {
+        let clock = self.expiry_clock();
+        let Keyspace { dbs, effects, access, rng, snapshot, .. } = self;
+        match dbs[db].probe(key, clock, snapshot) {
+            Probe::Live(mut record) => {
+                if !flags.contains(Lookup::NOTOUCH) {
+                    access.touch(&mut record, rng);
+                }
+                if !flags.contains(Lookup::NOSTATS) {
+                    effects.stats.hits += 1;
+                }
+                return Some(record.into_ref());
+            }
+            Probe::Expired(removable) => {
+                if self.expire_mode == ExpireMode::Remove && !flags.contains(Lookup::NOEXPIRE) {
+                    effects.expired(db, key, removable.remove());
+                }
+            }
+            Probe::Vacant => {}
+        }
+        if !flags.contains(Lookup::NONOTIFY) {
+            effects.events.notify(EventClass::KEY_MISS, "keymiss", db, key.bytes);
+        }
+        if !flags.contains(Lookup::NOSTATS) {
+            effects.stats.misses += 1;
+        }
+        None
+    }
+
+    /// Looks up a key for writing. An expired key counts as missing, and [`ExpireMode`] decides
+    /// whether it is removed. Updates the access time. After a change of the value, the caller must
+    /// call [`Keyspace::report_edit`].
+    #[inline]
+    pub fn lookup_write(&mut self, db: usize, key: &Key<'_>) -> Option<RecordMut<'_>> {
+        let clock = self.expiry_clock();
+        let Keyspace { dbs, effects, access, rng, snapshot, .. } = self;
+        match dbs[db].probe(key, clock, snapshot) {
+            Probe::Live(mut record) => {
+                access.touch(&mut record, rng);
+                return Some(record);
+            }
+            Probe::Expired(removable) => {
+                if self.expire_mode.removes_on_write() {
+                    effects.expired(db, key, removable.remove());
+                }
+            }
+            Probe::Vacant => {}
+        }
+        None
+    }
+
+    /// Looks up a key for writing, without side effects. For keys that the same command has already
+    /// looked up.
+    #[inline]
+    pub fn lookup_again(&mut self, db: usize, key: &Key<'_>) -> Option<RecordMut<'_>> {
+        let clock = self.expiry_clock();
+        match self.dbs[db].probe(key, clock, &mut self.snapshot) {
+            Probe::Live(record) => Some(record),
+            Probe::Expired(_) | Probe::Vacant => None,
+        }
+    }
+
+    /// Returns the record of a key, unless it has expired. No side effects.
+    #[inline]
+    pub fn peek(&self, db: usize, key: &Key<'_>) -> Option<&Record> {
+        self.peek_stored(db, key).filter(|record| !self.is_expired(record))
+    }
+
+    /// Returns the record of a key, even if it has expired. No side effects.
+    pub fn peek_stored(&self, db: usize, key: &Key<'_>) -> Option<&Record> {
+        self.dbs[db].get(key)
+    }
+
+    /// Whether a key exists. No side effects. For EXISTS, use [`Keyspace::lookup_read_with`].
+    pub fn exists(&self, db: usize, key: &Key<'_>) -> bool {
+        self.peek(db, key).is_some()
+    }
+
+    /// Whether a record has expired and counts as missing. For callers that visit many records.
+    pub fn is_expired(&self, record: &Record) -> bool {
+        record.is_expired(self.expiry_clock())
+    }
+
+    /// Whether a key has expired and counts as missing. Removes it if a read may do that (Redis:
+    /// expireIfNeeded).
+    pub fn expire_if_needed(&mut self, db: usize, key: &Key<'_>) -> bool {
+        let clock = self.expiry_clock();
+        let Probe::Expired(removable) = self.dbs[db].probe(key, clock, &mut self.snapshot) else {
+            return false;
+        };
+        if self.expire_mode == ExpireMode::Remove {
+            self.effects.expired(db, key, removable.remove());
+        }
+        true
+    }
+
+    /// Whether a stored key, or one of its fields, has an expiry before `time_ms`.
+    pub fn is_due(&self, db: usize, key: &Key<'_>, time_ms: i64) -> bool {
+        self.peek_stored(db, key).is_some_and(|record| record.is_expired(time_ms))
+            || self.dbs[db].has_due_fields(key, time_ms)
+    }
+
+    // ---- changes
+
+    /// Sets a key to a value. Returns the type of the old value. Updates the access time, and
+    /// reports the key as changed. If the key did not exist,
+    /// reports the event `new`. An expired key counts as missing. Clients that are blocked on this
+    /// key are served after the command, if the value has the type that they need.
+    pub fn set(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        value: NewValue<'_>,
+        expiry: Expiry,
+    ) -> Option<Type> {
+        let clock = self.expiry_clock();
+        let Keyspace { dbs, effects, access, rng, snapshot, .. } = self;
+        match dbs[db].probe(key, clock, snapshot) {
+            Probe::Live(mut record) => {
+                let expire_at = match expiry {
+                    Expiry::Keep => record.expire_at(),
+                    Expiry::None => None,
+                    Expiry::At(ms) => Some(ms),
+                };
+                access.touch_changed(&mut record, rng);
+                let was = record.kind();
+                if !effects.waiting.is_empty() {
+                    effects.retyped(db, key, was, value.kind());
+                }
+                if let Some(value) = record.assign(value, expire_at) {
+                    effects.bin.discard_value(value, effects.lazy.server_del);
+                }
+                effects.touch(db, key.bytes, true);
+                return Some(was);
+            }
+            Probe::Expired(removable) => {
+                if self.expire_mode.removes_on_write() {
+                    effects.expired(db, key, removable.remove());
+                }
+            }
+            Probe::Vacant => {}
+        }
+        let expire_at = match expiry {
+            Expiry::At(ms) => Some(ms),
+            Expiry::Keep | Expiry::None => None,
+        };
+        self.insert(db, key, value, expire_at);
+        None
+    }
+
+    /// Stores a key that a lookup has not found. Reports the event `new`, and reports the key as
+    /// changed. An expired key that was hidden from the lookup
+    /// is overwritten.
+    pub fn insert(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        value: NewValue<'_>,
+        expire_at: Option<i64>,
+    ) {
+        let mut record = Record::new(key.bytes, value, expire_at);
+        record.set_lru(self.access.fresh());
+        self.store(db, key, record);
+    }
+
+    /// Stores a record with its own expiry and access time. The record's key must be `key`.
+    /// Discards an existing record. Reports the event `new`, and reports the key as changed. Used
+    /// by COPY.
+    pub fn insert_record(&mut self, db: usize, key: &Key<'_>, record: Record) {
+        debug_assert_eq!(key.bytes, record.key());
+        self.store(db, key, record);
+        self.stamp_change(db, key);
+    }
+
+    fn store(&mut self, db: usize, key: &Key<'_>, record: Record) {
+        let kind = record.kind();
+        if let Some(displaced) = self.dbs[db].insert(key, record, &mut self.snapshot) {
+            self.effects.displaced(db, key, displaced);
+        }
+        self.effects.waiting.key_is(db, key.bytes, kind);
+        self.effects.events.notify(EventClass::NEW, "new", db, key.bytes);
+        self.effects.touch(db, key.bytes, true);
+    }
+
+    /// Stores a key from a file that is being loaded. Returns false if the key exists already. No
+    /// side effects.
+    pub fn load(
+        &mut self,
+        db: usize,
+        key: &Key<'_>,
+        value: NewValue<'_>,
+        expire_at: Option<i64>,
+        lru: u32,
+    ) -> bool {
+        let absent = self.dbs[db].get(key).is_none();
+        if absent {
+            let mut record = Record::new(key.bytes, value, expire_at);
+            record.set_lru(lru);
+            self.dbs[db].insert(key, record, &mut self.snapshot);
+        }
+        absent
+    }
+
+    /// Reserves space in an empty database before `keys` keys are loaded, `expires` of which
+    /// expire. The caller must limit both numbers.
+    pub fn expect_keys(&mut self, db: usize, keys: usize, expires: usize) {
+        self.dbs[db].reserve(keys, expires);
+    }
+
+    /// Returns the access bits for a loaded record. Without usable data in the file, returns the
+    /// access bits of a new record.
+    pub fn lru_of(&self, idle_seconds: Option<u64>, frequency: Option<u8>) -> u32 {
+        let idle = idle_seconds.and_then(|seconds| self.access.of_idle(seconds));
+        let lfu = frequency.and_then(|counter| self.access.of_frequency(counter));
+        lfu.or(idle).unwrap_or(self.access.fresh())
+    }
+
+    /// Removes a key. Returns whether it existed and had not expired. Reports the key as changed.
+    pub fn remove(&mut self, db: usize, key: &Key<'_>, free: Free) -> bool {
+        let taken = self.extract(db, key, Cause::Command);
+        let existed = taken.is_some();
+        if let Some(record) = taken {
+            self.effects.bin.discard_record(record, free);
+        }
+        existed
+    }
+
+    /// Frees a value that was taken out of a record. A large value is freed by the helper thread.
+    pub fn discard(&mut self, value: Value) {
+        self.effects.bin.discard_value(value, Free::Now);
+    }
+
+    /// Gives a record another key or database (RENAME, MOVE). Discards an existing record there.
+    /// Reports both keys as changed. Returns the type of the
+    /// value, or `None` if the key is missing or has expired.
+    pub fn move_key(&mut self, from: (usize, &Key<'_>), to: (usize, &Key<'_>)) -> Option<Type> {
+        if self.snapshot.is_active()
+            && let Some(mut record) = self.lookup_again(from.0, from.1)
+        {
+            record.keep();
+            self.snapshot.frozen.begin_move(self.dbs[from.0].label(), from.1.bytes);
+        }
+        let record = self.extract(from.0, from.1, Cause::Command)?;
+        let kind = record.kind();
+        let record = if record.key() == to.1.bytes { record } else { record.renamed(to.1.bytes) };
+        self.insert_record(to.0, to.1, record);
+        self.snapshot.frozen.end_move(self.dbs[to.0].label(), to.1.bytes);
+        Some(kind)
+    }
+
+    /// Removes and returns a record: see [`slot_table::Removable::remove`].
+    fn extract(&mut self, db: usize, key: &Key<'_>, cause: Cause) -> Option<Record> {
+        let clock = self.expiry_clock();
+        let removable = self.dbs[db].removable(key, &mut self.snapshot)?;
+        if !removable.is_expired(clock) {
+            let record = removable.remove();
+            self.effects.touch_by(cause, db, key.bytes, false);
+            self.effects.waiting.key_was(db, key.bytes, record.kind());
+            return Some(record);
+        }
+        if self.expire_mode.removes_on_write() {
+            self.effects.expired(db, key, removable.remove());
+        }
+        None
+    }
+
+    /// Sets, changes or removes the expiry of a key. Returns whether the key exists. Reports the
+    /// key as changed.
+    pub fn set_expire(&mut self, db: usize, key: &Key<'_>, expire_at: Option<i64>) -> bool {
+        let Some(mut record) = self.lookup_again(db, key) else { return false };
+        record.set_expire(expire_at);
+        self.stamp_change(db, key);
+        self.effects.touch(db, key.bytes, true);
+        true
+    }
+
+    /// Returns the bytes of a string for editing. The command must have looked up the key. The
+    /// encoding becomes `raw`. Returns `None` if the key has no string. Reports the key as changed.
+    pub fn text_mut(&mut self, db: usize, key: &Key<'_>) -> Option<&mut Text> {
+        self.effects.touch(db, key.bytes, true);
+        self.stamp_change(db, key);
+        self.lookup_again(db, key)?.text_mut()
+    }
+
+    /// Returns a shared reference to the bytes of a long string. The command must have looked up
+    /// the key. No side effects.
+    pub fn share_string(&mut self, db: usize, key: &Key<'_>) -> Option<Blob> {
+        self.lookup_again(db, key)?.share_string()
+    }
+
+    /// Sets a key to an integer and keeps its expiry. Returns whether the key existed. Otherwise
+    /// like [`Keyspace::set`].
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_int(&mut self, db: usize, key: &Key<'_>, n: i64) -> bool {
+        self.set(db, key, NewValue::Int(n), Expiry::Keep).is_some()
+    }
+
+    /// Stores the time of a change in the record, if eviction needs this time.
+    #[inline]
+    fn stamp_change(&mut self, db: usize, key: &Key<'_>) {
+        if self.access.mode == AccessMode::Lrm {
+            self.set_lru(db, key, Some(self.access.fresh()));
+        }
+    }
+
+    /// Reports an event of a key. It is published if notify-keyspace-events names its class.
+    #[inline]
+    pub fn notify(&mut self, class: EventClass, name: &'static str, db: usize, key: &Key<'_>) {
+        self.effects.events.notify(class, name, db, key.bytes);
+    }
+
+    /// Whether [`Keyspace::report_hash_edit`] uses the fields.
+    #[inline]
+    pub fn reports_fields(&self) -> bool {
+        self.effects.events.reports_fields()
+    }
+
+    /// Reports the events for a value of the type `is` that has replaced a value of the type `was`.
+    #[inline]
+    pub fn notify_overwrite(&mut self, db: usize, key: &Key<'_>, was: Option<Type>, is: Type) {
+        let classes = EventClass::OVERWRITTEN | EventClass::TYPE_CHANGED;
+        if self.effects.events.enabled.intersects(classes)
+            && let Some(was) = was
+        {
+            self.notify(EventClass::OVERWRITTEN, "overwritten", db, key);
+            if was != is {
+                self.notify(EventClass::TYPE_CHANGED, "type_changed", db, key);
+            }
+        }
+    }
+
+    // ---- sizes
+
+    /// Returns the number of keys in all databases. Like the next two, it leaves out hidden keys.
+    pub fn total_keys(&self) -> u64 {
+        (0..self.dbs.len()).map(|db| self.dbsize(db) as u64).sum()
+    }
+
+    /// Returns the number of keys in a database, including expired keys that are not removed yet.
+    #[inline]
+    pub fn dbsize(&self, db: usize) -> usize {
+        self.dbs[db].counts(TableKind::Keys).total()
+    }
+
+    /// Returns the number of keys in a database that have an expiry.
+    #[inline]
+    pub fn expires_len(&self, db: usize) -> usize {
+        self.dbs[db].counts(TableKind::Expires).total()
+    }
+
+    // ---- transactions
+
+    /// Makes a client watch a key (WATCH). If the key changes, the client's next transaction fails.
+    pub fn watch(&mut self, db: usize, key: &Key<'_>, client: WatcherId) {
+        let expired = self.peek_stored(db, key).is_some_and(|record| self.is_expired(record));
+        self.effects.watched.watch(client, db, key.bytes, expired);
+    }
+
+    /// Ends all watches of a client. Its next transaction can succeed again (UNWATCH, EXEC,
+    /// DISCARD, close).
+    #[inline]
+    pub fn unwatch_all(&mut self, client: WatcherId) {
+        if !self.effects.watched.is_empty() {
+            self.effects.watched.unwatch_all(client);
+        }
+    }
+
+    /// Whether a key that the client watches has changed. Does not check whether keys have expired.
+    #[inline]
+    pub fn is_watch_dirty(&self, client: WatcherId) -> bool {
+        self.effects.watched.is_dirty(client)
+    }
+
+    /// Whether EXEC must fail because a watched key has changed or has expired since WATCH.
+    pub fn is_watch_broken(&self, client: WatcherId) -> bool {
+        let watched = &self.effects.watched;
+        watched.is_dirty(client)
+            || watched.fresh_keys(client).any(|(db, bytes)| {
+                let stored = self.peek_stored(db, &self.key(bytes));
+                stored.is_some_and(|record| self.is_expired(record))
+            })
+    }
+
+    pub fn watched_keys(&self, client: WatcherId) -> usize {
+        self.effects.watched.count(client)
+    }
+
+    /// Returns the number of clients that watch keys, and the number of these keys.
+    pub fn watch_totals(&self) -> (usize, usize) {
+        self.effects.watched.totals()
+    }
+
+    // ---- clients that wait for keys
+
+    /// Makes a client wait for keys of database `db`. The client is served after all clients that
+    /// already wait. Commands call `dispatch::Context::block_on` instead.
+    pub fn wait<'k>(
+        &mut self,
+        client: WaiterId,
+        db: usize,
+        keys: impl Iterator<Item = &'k [u8]>,
+        wait_for: WaitFor,
+    ) {
+        self.effects.waiting.wait(client, db, keys, wait_for);
+    }
+
+    /// Removes a client from the queues of all keys that it waits for.
+    pub fn stop_waiting(&mut self, client: WaiterId) {
+        self.effects.waiting.stop(client);
+    }
+
+    /// Marks a key as ready for its waiting clients. Creating or removing a key marks it
+    /// automatically, but editing its value does not. So XADD and XGROUP DESTROY must call this
+    /// function.
+    #[inline]
+    pub fn signal_ready(&mut self, db: usize, key: &Key<'_>, kind: Type) {
+        self.effects.waiting.key_is(db, key.bytes, kind);
+    }
+
+    /// Whether a key with waiting clients has become ready or was removed.
+    #[inline]
+    pub fn has_ready_keys(&self) -> bool {
+        self.effects.waiting.has_ready()
+    }
+
+    /// Takes the key that became ready first. Pass the second part of the result to
+    /// [`Keyspace::next_waiter`].
+    pub fn take_ready_key(&mut self) -> Option<(ReadyKey, Serving)> {
+        self.effects.waiting.take_ready()
+    }
+
+    /// Returns the next client that waits for a ready key. Skips clients that need another type of
+    /// value, except for XREADGROUP. Clients are served in the order in which they began to wait.
+    pub fn next_waiter(&self, ready: &ReadyKey, serving: &mut Serving) -> Option<WaiterId> {
+        let kind = self.peek(ready.db, &self.key(&ready.key)).map(Record::kind);
+        self.effects.waiting.next(ready, serving, kind)
+    }
+
+    /// Returns the number of keys with waiting clients (INFO: total_blocking_keys). The second
+    /// number counts only the keys whose removal would wake a client
+    /// (total_blocking_keys_on_nokey).
+    pub fn awaited_keys(&self) -> (usize, usize) {
+        self.effects.waiting.keys()
+    }
+
+    /// Returns the first key that a client waits for.
+    pub fn first_awaited_key(&self, client: WaiterId) -> Option<Key<'_>> {
+        self.effects.waiting.first_key(client).map(|bytes| self.key(bytes))
+    }
+
+    // ---- results for the core
+
+    pub fn stats(&self) -> &KeyspaceStats {
+        &self.effects.stats
+    }
+
+    pub fn reset_stats(&mut self) {
+        let exceeded = self.effects.stats.eviction_exceeded_since_us;
+        self.effects.stats =
+            KeyspaceStats { eviction_exceeded_since_us: exceeded, ..KeyspaceStats::default() };
+        self.effects.bin.reset_stats();
+    }
+
+    #[inline]
+    pub fn has_events(&self) -> bool {
+        !self.effects.events.queue.is_empty()
+    }
+
+    /// Returns the events to publish, oldest first.
+    pub fn take_events(&mut self) -> Vec<Event> {
+        let mut events = std::mem::take(&mut self.effects.events.queue);
+        if self.hidden.is_some() {
+            events.retain(|event| !self.is_hidden(self.sharding.slot_of(event.db, &event.key)));
+        }
+        events
+    }
+
+    /// Returns the garbage for the helper thread.
+    #[inline]
+    pub fn take_garbage(&mut self) -> Vec<Garbage> {
+        self.effects.bin.take()
+    }
+
+    /// Returns the number of objects that the helper thread has not freed yet (INFO:
+    /// lazyfree_pending_objects).
+    pub fn lazyfree_pending_objects(&self) -> usize {
+        self.effects.bin.pending_objects()
+    }
+
+    /// Returns the number of objects that the helper thread has freed (INFO: lazyfreed_objects).
+    pub fn lazyfreed_objects(&self) -> usize {
+        self.effects.bin.freed_objects()
+    }
+
+    // ---- accesses
+
+    /// Returns the milliseconds since the last access to a record (OBJECT IDLETIME).
+    pub fn idle_ms(&self, record: &Record) -> u64 {
+        self.access.idle_ms(record)
+    }
+
+    /// Sets the last access of a key to `seconds` ago (RESTORE). Does nothing in LFU mode.
+    pub fn set_idle(&mut self, db: usize, key: &Key<'_>, seconds: u64) {
+        self.set_lru(db, key, self.access.of_idle(seconds));
+    }
+
+    /// Sets the LFU counter of a key (RESTORE). Does nothing in LRU mode.
+    pub fn set_frequency(&mut self, db: usize, key: &Key<'_>, counter: u8) {
+        self.set_lru(db, key, self.access.of_frequency(counter));
+    }
+
+    fn set_lru(&mut self, db: usize, key: &Key<'_>, lru: Option<u32>) {
+        if let (Some(lru), Some(mut record)) = (lru, self.lookup_again(db, key)) {
+            record.set_lru(lru);
+        }
+    }
+
+    /// Returns the LFU counter of a record (OBJECT FREQ).
+    pub fn frequency(&self, record: &Record) -> u8 {
+        self.access.frequency(record)
+    }
+
+    // ---- prefetching
+
+    /// Whether there are so many tables that [`Keyspace::prefetch_table`] saves time.
+    #[inline]
+    pub fn has_many_tables(&self) -> bool {
+        self.cluster
+    }
+
+    /// First step of prefetching, only with many tables: prefetches the table of the key.
+    #[inline]
+    pub fn prefetch_table(&self, db: usize, key: &Key<'_>) {
+        self.dbs[db].prefetch_table(key);
+    }
+
+    /// Second step: prefetches the bucket of the key.
+    #[inline]
+    pub fn prefetch_bucket(&self, db: usize, key: &Key<'_>) {
+        self.dbs[db].prefetch_bucket(key);
+    }
+
+    /// Last step, some time later: prefetches the record of the key.
+    #[inline]
+    pub fn prefetch_record(&self, db: usize, key: &Key<'_>) {
+        self.dbs[db].prefetch_record(key);
+    }
+}
+
+impl SlotKeys for Keyspace {
+    fn keys_in_slot(&self, slot: Slot) -> usize {
+        (0..self.databases()).map(|db| self.count_in_slot(db, slot)).sum()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.total_keys() == 0
+    }
+}

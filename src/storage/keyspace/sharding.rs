@@ -1,0 +1,64 @@
+//! Which databases of a cluster spread their keys over the slots.
+//!
+//! The first `cluster-databases` databases are *sharded*: the name of a key decides its slot. In
+//! each further database, all keys have one slot. So such a database lies whole on one shard, and
+//! its commands may mix any keys.
+
+use base::limits::SLOTS;
+
+use super::Slot;
+
+/// The rule that gives each key of a cluster its slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sharding {
+    sharded_dbs: usize,
+}
+
+/// The rule of Redis and Valkey, and of a node outside a cluster: no database is unsharded.
+impl Default for Sharding {
+    fn default() -> Self {
+        Sharding::new(usize::MAX)
+    }
+}
+
+impl Sharding {
+    /// `sharded_dbs` is the value of `cluster-databases`.
+    pub fn new(sharded_dbs: usize) -> Self {
+        Sharding { sharded_dbs }
+    }
+
+    #[inline]
+    pub fn is_unsharded(self, db: usize) -> bool {
+        db >= self.sharded_dbs
+    }
+
+    /// The slot of an unsharded database: its number with the 14 bits reversed. So the first
+    /// databases (8192, 4096, 12288) lie on different shards.
+    #[inline]
+    pub fn slot_of_db(self, db: usize) -> Option<Slot> {
+        let unused_bits = u16::BITS - SLOTS.trailing_zeros();
+        self.is_unsharded(db).then(|| Slot((db as u16).reverse_bits() >> unused_bits))
+    }
+
+    pub fn slot_of(self, db: usize, key: &[u8]) -> Slot {
+        self.slot_of_db(db).unwrap_or_else(|| Slot::of_key(key))
+    }
+
+    /// How many of the first `databases` are sharded.
+    pub fn count_sharded(self, databases: usize) -> usize {
+        self.sharded_dbs.min(databases)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsharded_databases_lie_far_apart() {
+        let slots = (0..5).map(|db| Sharding::new(1).slot_of(db, b"foo").0);
+        assert!(slots.eq([12182, 8192, 4096, 12288, 2048]));
+        assert_eq!(Sharding::new(1).slot_of_db(SLOTS + 1), Some(Slot(8192)));
+        assert_eq!(Sharding::default().slot_of_db(5), None);
+    }
+}

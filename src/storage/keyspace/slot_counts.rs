@@ -1,0 +1,176 @@
+//! Counts the entries of a database per hash slot. Without cluster mode, all keys are in slot 0.
+
+use base::slots::Slot;
+
+const BLOCK: usize = 128;
+
+/// The bit in a count that marks a hidden slot.
+const HIDDEN: u32 = 1 << 31;
+
+/// The number of entries per slot and per block of slots. With both, a random entry is found
+/// without visiting all slots. Each insertion updates two counters. Blocks and the total leave out
+/// hidden slots, so scans, random choices and expiry never meet their entries.
+#[derive(Debug, Default)]
+pub(super) struct SlotCounts {
+    total: usize,
+    hidden_total: usize,
+    /// Empty if there is only one slot.
+    per_slot: Box<[u32]>,
+    /// `per_block[b]` is the sum of the visible counts in `per_slot[b * BLOCK..][..BLOCK]`.
+    per_block: Box<[u32]>,
+}
+
+fn visible(count: u32) -> u32 {
+    if count < HIDDEN { count } else { 0 }
+}
+
+impl SlotCounts {
+    pub(super) fn new(slots: usize) -> Self {
+        let slots = if slots > 1 { slots } else { 0 };
+        SlotCounts {
+            total: 0,
+            hidden_total: 0,
+            per_slot: vec![0; slots].into(),
+            per_block: vec![0; slots.div_ceil(BLOCK)].into(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn total(&self) -> usize {
+        self.total
+    }
+
+    pub(super) fn hidden_total(&self) -> usize {
+        self.hidden_total
+    }
+
+    /// The entries of a slot, even if it is hidden.
+    pub(super) fn in_slot(&self, slot: Slot) -> usize {
+        self.per_slot.get(slot.index()).map_or(self.total, |&count| (count & !HIDDEN) as usize)
+    }
+
+    pub(super) fn is_hidden(&self, slot: Slot) -> bool {
+        self.per_slot.get(slot.index()).is_some_and(|&count| count >= HIDDEN)
+    }
+
+    pub(super) fn set_hidden(&mut self, slot: Slot, is_hidden: bool) {
+        if is_hidden != self.is_hidden(slot) && !self.per_slot.is_empty() {
+            let count = self.in_slot(slot) as i32;
+            self.add(slot, -count);
+            self.per_slot[slot.index()] ^= HIDDEN;
+            self.add(slot, count);
+        }
+    }
+
+    #[inline]
+    pub(super) fn increment(&mut self, slot: Slot) {
+        self.add(slot, 1);
+    }
+
+    #[inline]
+    pub(super) fn decrement(&mut self, slot: Slot) {
+        self.add(slot, -1);
+    }
+
+    #[inline(always)]
+    fn add(&mut self, slot: Slot, entries: i32) {
+        if let Some(count) = self.per_slot.get_mut(slot.index()) {
+            *count = count.wrapping_add_signed(entries);
+            if *count >= HIDDEN {
+                self.hidden_total = self.hidden_total.wrapping_add_signed(entries as isize);
+                return;
+            }
+            let block = &mut self.per_block[slot.index() / BLOCK];
+            *block = block.wrapping_add_signed(entries);
+        }
+        self.total = self.total.wrapping_add_signed(entries as isize);
+    }
+
+    /// Removes the entries of a slot from the counts.
+    pub(super) fn clear_slot(&mut self, slot: Slot) {
+        match self.per_slot.is_empty() {
+            true => self.total = 0,
+            false => self.add(slot, -(self.in_slot(slot) as i32)),
+        }
+    }
+
+    /// Returns the slot of entry number `n`. Entries are numbered slot by slot. `n` must be less
+    /// than `total()`.
+    pub(super) fn slot_of_nth(&self, n: usize) -> Slot {
+        let mut left = n;
+        let mut skip = |count: u32| {
+            let over = left >= count as usize;
+            left -= if over { count as usize } else { 0 };
+            over
+        };
+        let block = self.per_block.iter().position(|&count| !skip(count)).unwrap_or(0);
+        let slots = self.per_slot.iter().skip(block * BLOCK);
+        let within = slots.take(BLOCK).position(|&count| !skip(visible(count))).unwrap_or(0);
+        Slot((block * BLOCK + within) as u16)
+    }
+
+    /// Works like [`SlotCounts::next_used`], but also returns hidden slots.
+    pub(super) fn next_stored(&self, from: Slot) -> Option<Slot> {
+        if self.hidden_total == 0 {
+            return self.next_used(from);
+        }
+        (from.0..self.per_slot.len() as u16).map(Slot).find(|&slot| self.in_slot(slot) > 0)
+    }
+
+    /// Returns the first visible slot with entries, starting at `from`.
+    pub(super) fn next_used(&self, from: Slot) -> Option<Slot> {
+        if self.per_slot.is_empty() {
+            return (from == Slot(0) && self.total > 0).then_some(from);
+        }
+        let mut at = from.index();
+        while at < self.per_slot.len() {
+            if self.per_block[at / BLOCK] == 0 {
+                at = (at / BLOCK + 1) * BLOCK;
+            } else if visible(self.per_slot[at]) == 0 {
+                at += 1;
+            } else {
+                return Some(Slot(at as u16));
+            }
+        }
+        None
+    }
+
+    pub(super) fn heap_bytes(&self) -> usize {
+        size_of_val(&*self.per_slot) + size_of_val(&*self.per_block)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base::limits::SLOTS;
+
+    use super::*;
+
+    #[test]
+    fn entries_are_numbered_slot_by_slot() {
+        let mut counts = SlotCounts::new(SLOTS);
+        assert_eq!(counts.next_used(Slot(0)), None);
+        let used = [3u16, 3, 127, 128, 128, 5000, 16383];
+        used.iter().for_each(|&slot| counts.increment(Slot(slot)));
+        for (n, &slot) in used.iter().enumerate() {
+            assert_eq!(counts.slot_of_nth(n), Slot(slot));
+        }
+        assert_eq!(counts.next_used(Slot(0)), Some(Slot(3)));
+        assert_eq!(counts.next_used(Slot(129)), Some(Slot(5000)));
+        assert_eq!(counts.next_used(Slot(5001)), Some(Slot(16383)));
+        counts.clear_slot(Slot(128));
+        counts.decrement(Slot(16383));
+        assert_eq!((counts.total(), counts.next_used(Slot(5001))), (4, None));
+    }
+
+    #[test]
+    fn one_slot_needs_no_memory() {
+        let mut counts = SlotCounts::new(1);
+        assert_eq!((counts.heap_bytes(), counts.next_used(Slot(0))), (0, None));
+        counts.increment(Slot(0));
+        assert_eq!((counts.slot_of_nth(0), counts.next_used(Slot(0))), (Slot(0), Some(Slot(0))));
+        assert_eq!(counts.next_used(Slot(1)), None);
+        counts.clear_slot(Slot(0));
+        assert_eq!(counts.total(), 0);
+    }
+}

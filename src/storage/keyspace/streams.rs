@@ -1,0 +1,109 @@
+//! Each database lists its streams that have state from Redis 8. The lists tell a snapshot which
+//! version it needs, and tell the cron which streams have idempotent IDs that expire. The databases
+//! update the lists when records are added or removed. Commands report changed streams.
+
+use std::collections::BTreeSet;
+
+use base::limits::FIELDS_EXPIRED_PER_STEP;
+
+use super::expiry_index::ExpiryIndex;
+use super::slot_table::Probe;
+use super::{Key, Keyspace};
+use crate::value::{Record, ValueMut, ValueRef};
+
+#[derive(Debug, Default)]
+pub(super) struct StreamIndex {
+    /// The streams with a state of idempotent XADD, by the next check of their records.
+    idempotent: ExpiryIndex,
+    /// The streams with released entries.
+    released: BTreeSet<Box<[u8]>>,
+}
+
+impl StreamIndex {
+    pub(super) fn is_empty(&self) -> bool {
+        self.idempotent.is_empty() && self.released.is_empty()
+    }
+
+    /// Adds, updates or removes the entries of a record.
+    pub(super) fn note(&mut self, record: &Record) {
+        let key = record.key();
+        let ValueRef::Stream(stream) = record.value() else { return self.forget(key) };
+        match stream.idempotency() {
+            Some(state) => {
+                let at_ms = state.next_check_ms().and_then(|at_ms| i64::try_from(at_ms).ok());
+                self.idempotent.set(key, at_ms.unwrap_or(i64::MAX));
+            }
+            None => self.idempotent.forget(key),
+        }
+        if !stream.has_released() {
+            self.released.remove(key);
+        } else if !self.released.contains(key) {
+            self.released.insert(key.into());
+        }
+    }
+
+    pub(super) fn forget(&mut self, key: &[u8]) {
+        self.idempotent.forget(key);
+        self.released.remove(key);
+    }
+}
+
+impl Keyspace {
+    /// Must be called after the state of idempotent XADD has changed, or entries were released.
+    pub fn note_stream(&mut self, db: usize, key: &Key<'_>) {
+        if let Some(mut record) = self.lookup_again(db, key) {
+            record.update_lists();
+        }
+    }
+
+    /// Must be called after pending entries of a stream were removed or given to a consumer.
+    #[inline]
+    pub fn note_pending_entries(&mut self, db: usize, key: &Key<'_>) {
+        if self.dbs[db].streams().released.contains(key.bytes) {
+            self.note_stream(db, key);
+        }
+    }
+
+    pub fn has_idempotent_streams(&self) -> bool {
+        self.dbs.iter().any(|db| !db.streams().idempotent.is_empty())
+    }
+
+    pub fn has_released_entries(&self) -> bool {
+        self.dbs.iter().any(|db| !db.streams().released.is_empty())
+    }
+
+    /// Removes expired idempotent IDs until none is left or the time is up. Nothing is logged, so
+    /// replicas call this function, too.
+    pub fn expire_idempotent_ids(&mut self, time_is_up: impl Fn() -> bool) {
+        if self.snapshot.is_full() {
+            return;
+        }
+        for db in 0..self.dbs.len() {
+            let mut passed = None;
+            while let Some(due) =
+                self.dbs[db].streams().idempotent.next_due(passed.as_ref(), self.now_ms).cloned()
+            {
+                if !self.expire_ids_of(db, &self.key(&due.1)) {
+                    passed = Some(due);
+                }
+                if time_is_up() {
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Returns false if the key is missing.
+    fn expire_ids_of(&mut self, db: usize, key: &Key<'_>) -> bool {
+        let Keyspace { dbs, snapshot, now_ms, .. } = self;
+        // The key may have expired, but it is listed until it is removed.
+        let Probe::Live(record) = dbs[db].probe(key, i64::MIN, snapshot) else { return false };
+        if let Some(ValueMut::Stream(stream)) = record.into_boxed_mut() {
+            stream.expire_idempotent_ids(*now_ms as u64, FIELDS_EXPIRED_PER_STEP);
+        }
+        if let Probe::Live(mut record) = dbs[db].probe(key, i64::MIN, snapshot) {
+            record.update_lists();
+        }
+        true
+    }
+}

@@ -1,0 +1,334 @@
+//! Tracks the clients that wait for keys, in order of arrival. Also tracks which keys have become
+//! ready for them. The keyspace reports every added or removed key. If no client waits, a report
+//! costs one comparison. `dispatch::blocked` takes the ready keys and runs the waiting commands
+//! again. This module uses no commands, timeouts or connections.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+
+use base::alloc::fitted_capacity;
+
+use crate::data::hashtable::{Entry, Map};
+use crate::value::Type;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct WaiterId(pub u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WaitFor {
+    List,
+    SortedSet,
+    /// A stream with a new entry.
+    Stream,
+    /// A stream with a new entry for an existing consumer group. The client is also woken if the
+    /// key is removed or changes its type (Redis: unblock_on_nokey).
+    Group,
+}
+
+const KINDS: usize = 3;
+
+impl WaitFor {
+    #[inline]
+    fn kind(self) -> Kind {
+        match self {
+            WaitFor::List => Kind(0),
+            WaitFor::SortedSet => Kind(1),
+            WaitFor::Stream | WaitFor::Group => STREAM,
+        }
+    }
+}
+
+/// A type that a client can wait for, as an index into arrays.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Kind(usize);
+
+const STREAM: Kind = Kind(2);
+
+impl Kind {
+    #[inline]
+    fn of(kind: Type) -> Option<Self> {
+        match kind {
+            Type::List => Some(Kind(0)),
+            Type::Zset => Some(Kind(1)),
+            Type::Stream => Some(STREAM),
+            Type::String | Type::Set | Type::Hash | Type::Extension(_) => None,
+        }
+    }
+}
+
+/// The arrival number of a client. Clients with smaller numbers are served first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Ticket(u64);
+
+/// A key whose waiting clients may be able to continue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadyKey {
+    pub db: usize,
+    pub key: Box<[u8]>,
+}
+
+/// The progress of serving the clients of a ready key. Clients that begin to wait meanwhile are
+/// skipped. This includes served clients that block again.
+#[derive(Clone, Copy, Debug)]
+pub struct Serving {
+    from: Ticket,
+    until: Ticket,
+}
+
+/// An entry of a client in a queue.
+#[derive(Clone, Copy, Debug)]
+struct Place {
+    client: WaiterId,
+    wait_for: WaitFor,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct QueueId(u64);
+
+/// A key for which clients wait.
+#[derive(Debug)]
+struct Queue {
+    id: QueueId,
+    key: Arc<[u8]>,
+    /// The number of entries.
+    len: usize,
+    /// The number of entries with `WaitFor::Group`.
+    groups: usize,
+    ready: bool,
+}
+
+impl Entry for Queue {
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+}
+
+#[derive(Debug)]
+struct Waiter {
+    ticket: Ticket,
+    wait_for: WaitFor,
+    db: usize,
+    /// Has no duplicates.
+    keys: Vec<Arc<[u8]>>,
+}
+
+/// All clients that wait for keys.
+///
+/// Invariant: a queue has an entry with a client's ticket exactly if the client's `keys` contain
+/// the key of the queue. No queue is empty.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    /// The index is the database.
+    queues: Vec<Map<Queue>>,
+    /// The entries of all queues. Most queues have one entry, so a tree for each would waste
+    /// memory. The order by type spares skipping the clients that wait for other types.
+    places: BTreeMap<(QueueId, Kind, Ticket), Place>,
+    last_queue: QueueId,
+    waiters: BTreeMap<WaiterId, Waiter>,
+    /// The number of clients for each type.
+    counts: [usize; KINDS],
+    /// The number of queues with a `WaitFor::Group` entry.
+    group_queues: usize,
+    /// The ready keys, oldest first.
+    ready: VecDeque<ReadyKey>,
+    next_ticket: Ticket,
+}
+
+impl Waiting {
+    pub(super) fn new(databases: usize) -> Self {
+        Waiting {
+            queues: (0..databases).map(|_| Map::default()).collect(),
+            places: BTreeMap::new(),
+            last_queue: QueueId(0),
+            waiters: BTreeMap::new(),
+            counts: [0; KINDS],
+            group_queues: 0,
+            ready: VecDeque::new(),
+            next_ticket: Ticket(1),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty()
+    }
+
+    /// Makes a client wait for some keys, behind all clients that already wait for them.
+    pub(super) fn wait<'k>(
+        &mut self,
+        client: WaiterId,
+        db: usize,
+        keys: impl Iterator<Item = &'k [u8]>,
+        wait_for: WaitFor,
+    ) {
+        self.stop(client);
+        let ticket = self.next_ticket;
+        self.next_ticket.0 += 1;
+        let mut distinct = Vec::with_capacity(keys.size_hint().0);
+        for key in keys {
+            let queue = self.queues[db].get_or_insert_with(key, || {
+                self.last_queue.0 += 1;
+                Queue { id: self.last_queue, key: key.into(), len: 0, groups: 0, ready: false }
+            });
+            let place = Place { client, wait_for };
+            if self.places.insert((queue.id, wait_for.kind(), ticket), place).is_some() {
+                // The command has named this key twice.
+                continue;
+            }
+            if wait_for == WaitFor::Group {
+                queue.groups += 1;
+                self.group_queues += usize::from(queue.groups == 1);
+            }
+            queue.len += 1;
+            distinct.push(Arc::clone(&queue.key));
+        }
+        self.counts[wait_for.kind().0] += 1;
+        self.waiters.insert(client, Waiter { ticket, wait_for, db, keys: distinct });
+    }
+
+    /// Removes a client from all its queues.
+    pub(super) fn stop(&mut self, client: WaiterId) {
+        let Some(Waiter { ticket, wait_for, db, keys }) = self.waiters.remove(&client) else {
+            return;
+        };
+        self.counts[wait_for.kind().0] -= 1;
+        for key in keys {
+            let queue = self.queues[db].get_mut(&key).expect("an awaited key has a queue");
+            self.places.remove(&(queue.id, wait_for.kind(), ticket));
+            queue.len -= 1;
+            if wait_for == WaitFor::Group {
+                queue.groups -= 1;
+                self.group_queues -= usize::from(queue.groups == 0);
+            }
+            if queue.len == 0 {
+                self.queues[db].remove(&key);
+            }
+        }
+    }
+
+    /// Notes that a key of type `kind` was created or extended (Redis: signalKeyAsReady).
+    #[inline]
+    pub(super) fn key_is(&mut self, db: usize, key: &[u8], kind: Type) {
+        if !self.is_empty() {
+            self.note(db, key, kind, false);
+        }
+    }
+
+    /// Notes that a key of type `kind` was removed (Redis: signalDeletedKeyAsReady).
+    #[inline]
+    pub(super) fn key_was(&mut self, db: usize, key: &[u8], kind: Type) {
+        if self.group_queues > 0 {
+            self.note(db, key, kind, true);
+        }
+    }
+
+    #[cold]
+    fn note(&mut self, db: usize, key: &[u8], kind: Type, gone: bool) {
+        let awaited = Kind::of(kind).is_some_and(|kind| self.counts[kind.0] > 0);
+        if awaited
+            && let Some(queue) = self.queues[db].get_mut(key)
+            && !queue.ready
+            && (!gone || queue.groups > 0)
+        {
+            queue.ready = true;
+            self.ready.push_back(ReadyKey { db, key: key.into() });
+        }
+    }
+
+    /// Iterates over the entries of a queue for one type, oldest first.
+    fn entries(
+        &self,
+        queue: &Queue,
+        kind: Kind,
+        tickets: Range<Ticket>,
+    ) -> impl Iterator<Item = (Ticket, Place)> {
+        let range = (queue.id, kind, tickets.start)..(queue.id, kind, tickets.end);
+        self.places.range(range).map(|(&(.., ticket), &place)| (ticket, place))
+    }
+
+    /// Returns the ticket of the client that has waited longest.
+    fn first(&self, queue: &Queue) -> Option<Ticket> {
+        let first_of = |kind| self.entries(queue, Kind(kind), Ticket(0)..self.next_ticket).next();
+        (0..KINDS).filter_map(first_of).map(|(ticket, _)| ticket).min()
+    }
+
+    /// Must be called before a whole database is emptied or swapped. `look` returns the old and the
+    /// new type of a key.
+    pub(super) fn replaced(
+        &mut self,
+        db: usize,
+        mut look: impl FnMut(&[u8]) -> (Option<Type>, Option<Type>),
+    ) {
+        if self.is_empty() {
+            return;
+        }
+        let mut found = Vec::new();
+        for queue in self.queues[db].iter() {
+            let types = look(&queue.key);
+            if types != (None, None) {
+                found.push(((self.first(queue), queue.id), Arc::clone(&queue.key), types));
+            }
+        }
+        // The keys of the clients that have waited longest come first.
+        found.sort_unstable_by_key(|&(age, ..)| age);
+        for (_, key, (was, is)) in found {
+            if let Some(kind) = is {
+                self.note(db, &key, kind, false);
+            }
+            if was != is
+                && let Some(kind) = was
+            {
+                self.note(db, &key, kind, true);
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes the key that became ready first. From now on it can become ready again.
+    pub(super) fn take_ready(&mut self) -> Option<(ReadyKey, Serving)> {
+        let ready = self.ready.pop_front()?;
+        self.ready.shrink_to(fitted_capacity(self.ready.len(), self.ready.capacity()));
+        if let Some(queue) = self.queues[ready.db].get_mut(&ready.key) {
+            queue.ready = false;
+        }
+        Some((ready, Serving { from: Ticket(0), until: self.next_ticket }))
+    }
+
+    /// Returns the next client to serve. `now` is the current type of the key.
+    pub(super) fn next(
+        &self,
+        ready: &ReadyKey,
+        serving: &mut Serving,
+        now: Option<Type>,
+    ) -> Option<WaiterId> {
+        let (queue, now) = (self.queues[ready.db].get(&ready.key)?, now.and_then(Kind::of));
+        let entries = |kind| self.entries(queue, kind, serving.from..serving.until);
+        let of_kind = now.and_then(|kind| entries(kind).next());
+        let of_group = if now == Some(STREAM) || queue.groups == 0 {
+            None
+        } else {
+            entries(STREAM).find(|(_, place)| place.wait_for == WaitFor::Group)
+        };
+        let (ticket, place) = of_kind.into_iter().chain(of_group).min_by_key(|it| it.0)?;
+        serving.from = Ticket(ticket.0 + 1);
+        Some(place.client)
+    }
+
+    /// Returns the number of keys with waiting clients, and how many of these keys have a
+    /// `WaitFor::Group` entry.
+    pub(super) fn keys(&self) -> (usize, usize) {
+        (self.queues.iter().map(Map::len).sum(), self.group_queues)
+    }
+
+    pub(super) fn first_key(&self, client: WaiterId) -> Option<&[u8]> {
+        Some(self.waiters.get(&client)?.keys.first()?)
+    }
+}
+
+#[cfg(test)]
+mod tests;

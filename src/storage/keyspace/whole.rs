@@ -1,0 +1,139 @@
+//! Changes of whole databases: FLUSHDB, FLUSHALL, SWAPDB, and the end of the process.
+
+use base::slots::SlotSet;
+
+use super::audit::{self, Use};
+use super::db::{Db, Tables};
+use super::journal::Change;
+use super::watched::Replacement;
+use super::{Free, Key, Keyspace};
+use crate::value::Record;
+
+/// Databases that are not in the keyspace.
+pub struct Databases(Vec<Db>);
+
+impl Keyspace {
+    /// Empties one database, or all databases if `db` is `None`. Returns the number of removed
+    /// keys. Reports every key as changed.
+    pub fn flush(&mut self, db: Option<usize>, free: Free) -> usize {
+        let range = db.map_or(0..self.dbs.len(), |db| db..db + 1);
+        let mut removed = 0;
+        let only_slot = db.and_then(|db| self.sharding.slot_of_db(db));
+        *only_slot.map_or(&mut self.flushes, |it| self.slot_flushes.entry(it).or_default()) += 1;
+        if only_slot.is_none_or(|slot| self.snapshot.is_limited_to(slot)) {
+            self.cancel_slot_snapshot();
+        }
+        for index in range {
+            let dbs = std::mem::take(&mut self.dbs);
+            self.touch_replaced(index, &dbs[index], None);
+            self.dbs = dbs;
+            self.effects.local.clear(index);
+            self.effects.journal.note(Change::Cleared { db: index });
+            let keys = self.dbs[index].stored_keys();
+            removed += keys;
+            self.adopt_frozen_tables(index, None);
+            let tables = self.dbs[index].take_tables();
+            self.discard_tables(self.dbs[index].label(), tables, keys, free);
+        }
+        removed
+    }
+
+    /// A number that changes when keys of these slots may be removed or exchanged without a
+    /// command for each key.
+    pub fn flushes(&self, slots: &SlotSet) -> u64 {
+        let concerned = self.slot_flushes.iter().filter(|(slot, _)| slots.contains(**slot));
+        self.flushes + concerned.map(|(_, count)| count).sum::<u64>()
+    }
+
+    /// Frees tables that were taken out of a database. The snapshot gets the records that it still
+    /// needs.
+    pub(super) fn discard_tables(&mut self, label: usize, tables: Tables, keys: usize, free: Free) {
+        if self.snapshot.wants_tables(label) && !tables.is_empty() {
+            self.snapshot.adopt(label, self.effects.bin.wrap_tables(tables, keys, free));
+        } else {
+            self.effects.bin.discard_tables(tables, keys, free);
+        }
+    }
+
+    /// Removes all databases without freeing their memory, because the process ends.
+    pub fn leak_all(&mut self) {
+        std::mem::forget(std::mem::take(&mut self.dbs));
+    }
+
+    /// Swaps the contents of two databases (SWAPDB). Clients that watch a key or wait for a key in
+    /// these databases notice the change. As in Redis, client-side caches do not.
+    pub fn swap(&mut self, a: usize, b: usize) {
+        audit::any_key(Use::Change);
+        if a != b {
+            self.flushes += 1;
+            self.schedule_local_keys();
+            self.effects.local.swap(a, b);
+            self.effects.journal.note(Change::Swapped(a, b));
+            let mut dbs = std::mem::take(&mut self.dbs);
+            self.touch_replaced(a, &dbs[a], Some(&dbs[b]));
+            self.touch_replaced(b, &dbs[b], Some(&dbs[a]));
+            dbs.swap(a, b);
+            self.dbs = dbs;
+        }
+    }
+
+    pub fn new_databases(&self) -> Databases {
+        Databases(self.dbs.iter().map(Db::new_alike).collect())
+    }
+
+    /// Exchanges all databases without reporting keys as changed.
+    ///
+    /// # Panics
+    ///
+    /// If a snapshot is being recorded. The walk of a cancelled snapshot does no harm, because new
+    /// records get the mark that it sets.
+    pub fn exchange(&mut self, others: &mut Databases) {
+        assert!(self.snapshot.recorder().is_none(), "a snapshot would mix two sets of keys");
+        std::mem::swap(&mut self.dbs, &mut others.0);
+    }
+
+    /// Replaces all databases. Reports all old and new keys as changed. The old databases are freed
+    /// in the background.
+    pub fn replace_all(&mut self, others: Databases) {
+        let old = std::mem::take(&mut self.dbs);
+        for (index, (old, new)) in old.iter().zip(&others.0).enumerate() {
+            self.touch_replaced(index, old, Some(new));
+            self.effects.local.clear(index);
+            self.effects.journal.note(Change::Cleared { db: index });
+        }
+        self.dbs = others.0;
+        self.flushes += 1;
+        self.dbs.iter_mut().for_each(|db| db.set_hidden(self.hidden.clone()));
+        self.discard_databases(Databases(old), Free::Lazily);
+    }
+
+    pub fn discard_databases(&mut self, databases: Databases, free: Free) {
+        for mut db in databases.0 {
+            let keys = db.stored_keys();
+            self.effects.bin.discard_tables(db.take_tables(), keys, free);
+        }
+    }
+
+    /// Updates the state of waiting and watching clients before a database is emptied or replaced.
+    fn touch_replaced(&mut self, index: usize, old: &Db, new: Option<&Db>) {
+        let cluster = self.cluster;
+        self.effects.waiting.replaced(index, |bytes| {
+            let key = Key::new(bytes, cluster);
+            let kind = |db: &Db| db.get(&key).map(Record::kind);
+            (kind(old), new.and_then(kind))
+        });
+        if self.effects.watched.is_empty() {
+            return;
+        }
+        let clock = self.expiry_clock();
+        self.effects.watched.touch_all(index, |bytes| {
+            let key = Key::new(bytes, cluster);
+            let successor = new.and_then(|new| new.get(&key));
+            Replacement {
+                existed: old.get(&key).is_some(),
+                exists: successor.is_some(),
+                expired: successor.is_some_and(|record| record.is_expired(clock)),
+            }
+        });
+    }
+}

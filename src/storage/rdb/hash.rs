@@ -1,0 +1,295 @@
+//! The RDB encoding of hashes. A hash is written field by field, or as one listpack. Old ziplists
+//! and zipmaps can be read, too. The limits of this node decide whether the result is a listpack or
+//! a table. If fields expire, the hash begins with the earliest expiry: eight bytes, in
+//! milliseconds since the Unix epoch. Called by `value`.
+
+use super::ziplist::Ziplist;
+use super::{Corrupt, Output, ReadLimits, Source, length, string, zipmap};
+use crate::data::listpack::Listpack;
+use crate::value::Hash;
+use crate::value::hash::{Builder, EXPIRIES_MS, Entry, NotPairs, NotTriplets};
+
+const VALKEY_NO_EXPIRY: i64 = -1;
+
+pub(super) fn write(out: &mut impl Output, hash: &Hash) {
+    let first = hash.next_expiry();
+    if let (Some(triplets), Some(at_ms)) = (hash.triplets(), first) {
+        out.bytes().extend_from_slice(&at_ms.to_le_bytes());
+        string::write(out, triplets.as_bytes());
+    } else if let Some(pairs) = hash.to_pairs() {
+        string::write(out, pairs.as_bytes());
+    } else {
+        write_fields(out, hash, first.map_or(Expiries::None, Expiries::From));
+    }
+}
+
+/// How a hash that is written field by field stores the expiries.
+#[derive(Clone, Copy)]
+pub(super) enum Expiries {
+    None,
+    /// Before each field, relative to this earliest expiry.
+    From(i64),
+    /// After each value, as [`read_of_valkey`] reads them.
+    OfValkey,
+}
+
+pub(super) fn write_fields(out: &mut impl Output, hash: &Hash, expiries: Expiries) {
+    begin_fields(out, hash.len(), expiries);
+    hash.entries().for_each(|entry| write_field(out, entry, expiries));
+}
+
+pub(super) fn begin_fields(out: &mut impl Output, len: usize, expiries: Expiries) {
+    if let Expiries::From(first) = expiries {
+        out.bytes().extend_from_slice(&first.to_le_bytes());
+    }
+    length::write(out.bytes(), len as u64);
+}
+
+pub(super) fn write_field(out: &mut impl Output, entry: Entry<'_>, expiries: Expiries) {
+    let (field, value, expiry) = entry;
+    if let Expiries::From(first) = expiries {
+        // Expiries are written relative to `first - 1`. So 0 can mean that a field has no expiry.
+        length::write(out.bytes(), expiry.map_or(0, |at_ms| at_ms.abs_diff(first) + 1));
+    }
+    string::write_element(out, field);
+    string::write_element(out, value);
+    if let Expiries::OfValkey = expiries {
+        out.bytes().extend_from_slice(&expiry.unwrap_or(VALKEY_NO_EXPIRY).to_le_bytes());
+    }
+    out.end_element();
+}
+
+/// Reads the number of fields, then each field with its value.
+pub(super) fn read_fields(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
+    let fields = length::read_plain(source)?;
+    if fields == 0 {
+        return Err(Corrupt::Empty);
+    }
+    let mut hash = Builder::new(fields, limits.hash);
+    let mut field = Vec::new();
+    for _ in 0..fields {
+        string::read(source, limits)?.write_over(&mut field);
+        let value = string::read(source, limits)?;
+        push(&mut hash, &field, value.bytes(&mut itoa::Buffer::new()))?;
+    }
+    finish(hash)
+}
+
+/// Reads a listpack in which fields and values alternate.
+pub(super) fn read_listpack(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
+    of_listpack(string::read_listpack(source, limits)?, limits)
+}
+
+/// Reads a ziplist in which fields and values alternate. Redis wrote it before RDB version 10.
+pub(super) fn read_ziplist(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
+    let text = string::read(source, limits)?;
+    let mut pairs = Listpack::new();
+    let mut digits = itoa::Buffer::new();
+    for element in Ziplist::open(text.bytes(&mut itoa::Buffer::new()))? {
+        if !pairs.would_fit(element.len()) {
+            return Err(Corrupt::TooLong);
+        }
+        pairs.push_back(element.bytes(&mut digits));
+    }
+    of_listpack(pairs, limits)
+}
+
+/// Reads a zipmap. Redis wrote it before RDB version 4.
+pub(super) fn read_zipmap(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
+    let text = string::read(source, limits)?;
+    let mut hash = Builder::new(0, limits.hash);
+    for (field, value) in zipmap::open(text.bytes(&mut itoa::Buffer::new()))? {
+        push(&mut hash, field, value)?;
+    }
+    finish(hash)
+}
+
+/// Reads a hash with fields that expire: the earliest expiry and the number of fields, then the
+/// expiry, name and value of each field. The expiries of the fields are relative, as in
+/// [`write()`].
+pub(super) fn read_expiring(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
+    let first = read_i64(source)?;
+    let fields = length::read_plain(source)?;
+    if fields == 0 {
+        return Err(Corrupt::Empty);
+    }
+    let mut hash = Builder::new(fields, limits.hash);
+    let mut expiries = Vec::new();
+    let mut field = Vec::new();
+    for _ in 0..fields {
+        let offset = length::read_plain(source)?;
+        string::read(source, limits)?.write_over(&mut field);
+        let value = string::read(source, limits)?;
+        push(&mut hash, &field, value.bytes(&mut itoa::Buffer::new()))?;
+        if let Some(later) = offset.checked_sub(1) {
+            let at_ms = first.checked_add_unsigned(later).filter(|at| EXPIRIES_MS.contains(at));
+            expiries.push((field.clone(), at_ms.ok_or(Corrupt::Elements)?));
+        }
+    }
+    Ok(finish(hash)?.with_expiries(&expiries))
+}
+
+/// Reads Valkey's hash with fields that expire: the number of fields, then the name, value and
+/// expiry of each field. Valkey allows later expiries than Redis. They become the latest one here.
+pub(super) fn read_of_valkey(
+    source: &mut impl Source,
+    limits: ReadLimits,
+) -> Result<Hash, Corrupt> {
+    let fields = length::read_plain(source)?;
+    if fields == 0 {
+        return Err(Corrupt::Empty);
+    }
+    let mut hash = Builder::new(fields, limits.hash);
+    let mut expiries = Vec::new();
+    let mut field = Vec::new();
+    for _ in 0..fields {
+        string::read(source, limits)?.write_over(&mut field);
+        let value = string::read(source, limits)?;
+        push(&mut hash, &field, value.bytes(&mut itoa::Buffer::new()))?;
+        let at_ms = read_i64(source)?;
+        if at_ms != VALKEY_NO_EXPIRY {
+            expiries.push((field.clone(), at_ms.clamp(EXPIRIES_MS.start, EXPIRIES_MS.end - 1)));
+        }
+    }
+    Ok(finish(hash)?.with_expiries(&expiries))
+}
+
+/// Reads the earliest expiry, then a listpack of (field, value, expiry) triplets. The earliest
+/// expiry is ignored: Redis keeps this encoding when no field expires any more, and writes 0.
+pub(super) fn read_triplets(source: &mut impl Source, limits: ReadLimits) -> Result<Hash, Corrupt> {
+    read_i64(source)?;
+    let triplets = string::read_listpack(source, limits)?;
+    if triplets.is_empty() {
+        return Err(Corrupt::Empty);
+    }
+    Hash::from_triplets(triplets, limits.hash).map_err(|NotTriplets| Corrupt::Elements)
+}
+
+fn read_i64(source: &mut impl Source) -> Result<i64, Corrupt> {
+    let bytes = source.take(size_of::<i64>() as u64)?;
+    bytes.first_chunk().copied().map(i64::from_le_bytes).ok_or(Corrupt::Truncated)
+}
+
+fn of_listpack(pairs: Listpack, limits: ReadLimits) -> Result<Hash, Corrupt> {
+    if pairs.is_empty() {
+        return Err(Corrupt::Empty);
+    }
+    if !pairs.len().is_multiple_of(2) {
+        return Err(Corrupt::Elements);
+    }
+    Hash::from_listpack(pairs, limits.hash).map_err(|NotPairs| Corrupt::Repeated)
+}
+
+fn push(hash: &mut Builder, field: &[u8], value: &[u8]) -> Result<(), Corrupt> {
+    hash.push(field, value).map_err(|NotPairs| Corrupt::Elements)
+}
+
+fn finish(hash: Builder) -> Result<Hash, Corrupt> {
+    hash.finish().map_err(|NotPairs| Corrupt::Elements)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::{WriteOptions, tests, value};
+    use super::*;
+    use crate::value::{Encoding, NewValue, Value, ValueRef};
+
+    /// Payloads from Redis 7.2.6: a name, the encoding, the digest, and the payload in hex.
+    const PAYLOADS: &str = include_str!("../../../tests/data/dump-hashes-7.2.tsv");
+    /// Hashes with fields that expire, from files of Redis 7.4, in the same columns.
+    const EXPIRING: &str = include_str!("../../../tests/data/dump-hashes-7.4.tsv");
+    const LIMITS: ReadLimits = ReadLimits { string_bytes_max: 1 << 20, ..ReadLimits::DEFAULT };
+
+    /// Returns the name, the encoding, and the encoded value without the footer.
+    fn vectors() -> impl Iterator<Item = (&'static str, &'static str, Vec<u8>)> {
+        let vectors = tests::vectors(PAYLOADS).chain(tests::vectors(EXPIRING));
+        vectors.map(|(columns, value)| (columns[0], columns[1], value))
+    }
+
+    fn read(mut bytes: &[u8]) -> Result<Hash, Corrupt> {
+        match value::read(&mut bytes, &mut Vec::new(), LIMITS)? {
+            NewValue::Owned(Value::Hash(hash)) => Ok(hash),
+            other => panic!("{other:?} is no hash"),
+        }
+    }
+
+    fn written(hash: &Hash, compress: bool) -> Vec<u8> {
+        let mut out = Vec::new();
+        value::write(&mut out, ValueRef::Hash(hash), WriteOptions { compress });
+        out
+    }
+
+    #[test]
+    fn payloads_of_redis_can_be_read() {
+        assert!(vectors().count() >= 10);
+        for (name, encoding, bytes) in vectors() {
+            let hash = read(&bytes).unwrap_or_else(|error| panic!("{name}: {error}"));
+            assert_eq!(hash.encoding().name(), encoding, "{name}");
+            assert_eq!(hash.next_expiry().is_some(), name.starts_with("ttl"), "{name}");
+            assert_eq!(read(&written(&hash, true)), Ok(hash), "{name}");
+        }
+    }
+
+    #[test]
+    fn invalid_hashes_are_refused() {
+        let cases: [(&[u8], Corrupt); 20] = [
+            (b"\x04\x00", Corrupt::Empty),
+            (b"\x04\x01\x01a", Corrupt::Truncated),
+            (b"\x04\x02\x01a\x01b\x01a\x01c", Corrupt::Elements),
+            (b"\x04\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a\x01b", Corrupt::Truncated),
+            (b"\x10\x07\x07\0\0\0\0\0\xff", Corrupt::Empty),
+            (b"\x10\x09\x09\0\0\0\x01\0\x01\x01\xff", Corrupt::Elements),
+            (b"\x0d\x0b\x0b\0\0\0\x0a\0\0\0\0\0\xff", Corrupt::Empty),
+            (b"\x0d\x0d\x0d\0\0\0\x0a\0\0\0\x01\0\0\xf1\xff", Corrupt::Elements),
+            (b"\x09\x02\0\xff", Corrupt::Elements),
+            (b"\x18\x01\0\0\0\0\0\0\0\x00", Corrupt::Empty),
+            (b"\x18\0\0\0\0\0\0\0\0\x01\x01\x01a\x01b", Corrupt::Elements),
+            (b"\x18\xff\xff\xff\xff\xff\xff\xff\xff\x01\x01\x01a\x01b", Corrupt::Elements),
+            (b"\x18\xff\xff\xff\xff\xff\xff\xff\x7f\x01\x02\x01a\x01b", Corrupt::Elements),
+            (b"\x18\x01\0\0\0\0\0\0\0\x02\x01\x01a\x01b\0\x01a\x01c", Corrupt::Elements),
+            (b"\x18\x01\0\0\0\0\0\0\0\x01\x01\x01a", Corrupt::Truncated),
+            (b"\x19\x01\0\0\0\0\0\0\0\x07\x07\0\0\0\0\0\xff", Corrupt::Empty),
+            // Two elements; a negative expiry; an expiry after a field without expiry.
+            (b"\x19\x01\0\0\0\0\0\0\0\x0b\x0b\0\0\0\x02\0\x01\x01\x02\x01\xff", Corrupt::Elements),
+            (
+                b"\x19\x01\0\0\0\0\0\0\0\x0e\x0e\0\0\0\x03\0\x01\x01\x02\x01\xdf\xff\x02\xff",
+                Corrupt::Elements,
+            ),
+            (
+                b"\x19\x01\0\0\0\0\0\0\0\x13\x13\0\0\0\x06\0\x01\x01\x02\x01\x00\x01\
+                  \x03\x01\x04\x01\x05\x01\xff",
+                Corrupt::Elements,
+            ),
+            (b"\x09\x0b\x02\x01a\x01\0b\x01a\0\0\xff", Corrupt::Elements),
+        ];
+        for (bytes, expected) in cases {
+            assert_eq!(read(bytes), Err(expected), "{}", bytes.escape_ascii());
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn round_trip(
+            pairs in prop::collection::vec(
+                ("[a-c0-9]{0,3}", ".{0,80}", prop::option::weighted(0.2, EXPIRIES_MS)), 1..60
+            ),
+            compress: bool,
+        ) {
+            let mut hash = Hash::new();
+            for (field, value, expire_at) in &pairs {
+                hash.set(field.as_bytes(), value.as_bytes(), LIMITS.hash);
+                hash.set_expiry(field.as_bytes(), *expire_at);
+            }
+            let read = read(&written(&hash, compress)).unwrap();
+            // A hash that once had a long value stays a table. A hash that was read may be a
+            // listpack again.
+            let encodings = [hash.encoding(), read.encoding()];
+            let became_table = encodings[0] != Encoding::Hashtable
+                && encodings[1] == Encoding::Hashtable;
+            prop_assert!(!became_table, "{encodings:?}");
+            prop_assert_eq!(hash, read);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! A small hash with expiring fields. It is a listpack with three elements per field, as in Redis
+//! 7.4: field, value, expiry. The expiry is in milliseconds since the Unix epoch, or 0 for none.
+//! Fields are ordered by their expiry. Fields without an expiry come last. Used only by `hash`.
+
+use base::alloc::Mover;
+
+use super::EXPIRIES_MS;
+use crate::data::listpack::{self, Cursor, Element, Listpack};
+
+/// The number of elements per field.
+const STRIDE: usize = 3;
+
+/// The listpack does not have this format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NotTriplets;
+
+#[derive(Clone)]
+pub(super) struct Triplets(Listpack);
+
+pub(super) type Triplet<'a> = (Element<'a>, Element<'a>, Option<i64>);
+
+impl Triplets {
+    /// Converts a listpack of alternating fields and values. `expiries` names some of these fields,
+    /// in the same order.
+    pub(super) fn of_pairs(pairs: &Listpack, expiries: &[(Vec<u8>, i64)]) -> Self {
+        let (mut elements, mut expiries) = (pairs.iter(), expiries.iter().peekable());
+        let mut all = Vec::with_capacity(pairs.len() / 2);
+        while let (Some(field), Some(value)) = (elements.next(), elements.next()) {
+            let expiry = expiries.next_if(|(name, _)| field.eq_bytes(name));
+            all.push((field, value, expiry.map(|&(_, at_ms)| at_ms)));
+        }
+        assert!(expiries.next().is_none(), "the expiries have the order of the fields");
+        all.sort_by_key(|&(_, _, expiry)| expiry.unwrap_or(i64::MAX));
+        let mut triplets = Listpack::new();
+        triplets.append(|out| {
+            for &(field, value, expiry) in &all {
+                for element in [field, value, Element::Int(expiry.unwrap_or(0))] {
+                    match element {
+                        Element::Int(n) => out.push_int(n),
+                        text => out.push(text.bytes(&mut itoa::Buffer::new())),
+                    }
+                }
+            }
+        });
+        Triplets(triplets)
+    }
+
+    pub(super) fn relocate(&mut self, mover: &mut Mover) {
+        self.0.relocate(mover);
+    }
+
+    /// Creates a hash from a listpack of triplets. The fields must be different and in the right
+    /// order.
+    pub(super) fn from_listpack(triplets: Listpack) -> Result<Self, NotTriplets> {
+        if !triplets.is_unique(STRIDE) {
+            return Err(NotTriplets);
+        }
+        let mut last = 0;
+        for expiry in triplets.iter().skip(STRIDE - 1).step_by(STRIDE) {
+            // Fields without an expiry come last.
+            let at_ms = expiry
+                .as_int()
+                .filter(|at_ms| *at_ms == 0 || EXPIRIES_MS.contains(at_ms))
+                .ok_or(NotTriplets)?;
+            let rank = if at_ms == 0 { u64::MAX } else { at_ms as u64 };
+            if rank < last {
+                return Err(NotTriplets);
+            }
+            last = rank;
+        }
+        Ok(Triplets(triplets))
+    }
+
+    pub(super) fn listpack(&self) -> &Listpack {
+        &self.0
+    }
+
+    /// Creates a listpack of alternating fields and values, without the expiries.
+    pub(super) fn to_pairs(&self) -> Listpack {
+        let mut pairs = Listpack::new();
+        let mut digits = itoa::Buffer::new();
+        for (field, value, _) in self.iter() {
+            pairs.push_back(field.bytes(&mut digits));
+            pairs.push_back(value.bytes(&mut digits));
+        }
+        pairs
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.0.len() / STRIDE
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn iter(&self) -> Iter<'_> {
+        Iter(self.0.iter())
+    }
+
+    pub(super) fn find(&self, field: &[u8]) -> Option<Cursor> {
+        self.0.find(field, STRIDE - 1)
+    }
+
+    /// Returns the value and the expiry of the field at a cursor.
+    pub(super) fn at(&self, field: Cursor) -> Option<(Element<'_>, Option<i64>)> {
+        let value = field.next(&self.0)?;
+        let expiry = value.next(&self.0)?;
+        Some((self.0.at(value), expiry_of(self.0.at(expiry))))
+    }
+
+    /// Returns the earliest expiry. Returns `None` if no field has an expiry.
+    pub(super) fn next_expiry(&self) -> Option<i64> {
+        self.at(self.0.first()?)?.1
+    }
+
+    pub(super) fn add(&mut self, field: &[u8], value: &[u8], expire_at: Option<i64>) {
+        let behind = expire_at.and_then(|at_ms| self.first_after(at_ms));
+        let mut digits = itoa::Buffer::new();
+        let expiry = digits.format(expire_at.unwrap_or(0)).as_bytes();
+        for element in [expiry, value, field] {
+            match behind {
+                // Inserts the three elements in reverse order, each before the previously inserted
+                // element.
+                Some(cursor) => _ = self.0.insert_before(cursor, element),
+                None => break,
+            }
+        }
+        if behind.is_none() {
+            for element in [field, value, expiry] {
+                self.0.push_back(element);
+            }
+        }
+    }
+
+    /// Returns the first field that expires after `at_ms` or has no expiry.
+    fn first_after(&self, at_ms: i64) -> Option<Cursor> {
+        let is_later = |expiry| expiry_of(self.0.at(expiry)).is_none_or(|later| later > at_ms);
+        // With one time to live for all fields, each new expiry is the latest.
+        if !is_later(self.0.last()?) {
+            return None;
+        }
+        let mut field = self.0.first()?;
+        loop {
+            let expiry = field.skip(&self.0, STRIDE - 1)?;
+            if is_later(expiry) {
+                return Some(field);
+            }
+            field = expiry.next(&self.0)?;
+        }
+    }
+
+    /// Replaces the value of the field at a cursor.
+    pub(super) fn replace_value(&mut self, field: Cursor, value: &[u8]) {
+        if let Some(at) = field.next(&self.0) {
+            self.0.replace(at, value);
+        }
+    }
+
+    pub(super) fn remove(&mut self, field: Cursor) {
+        self.0.remove(field, STRIDE);
+    }
+
+    /// Removes fields that expired before `now_ms`, but at most `max`. Returns their names.
+    pub(super) fn remove_due(&mut self, now_ms: i64, max: usize) -> Vec<Box<[u8]>> {
+        let due = self.iter().take_while(|&(_, _, expiry)| expiry.is_some_and(|at| at < now_ms));
+        let due: Vec<_> = due.take(max).map(|(field, _, _)| field.to_vec().into()).collect();
+        if let Some(first) = self.0.first() {
+            self.0.remove(first, due.len() * STRIDE);
+        }
+        due
+    }
+
+    pub(super) fn would_fit(&self, more: usize) -> bool {
+        // An expiry takes at most eleven bytes.
+        self.0.would_fit(more + 16)
+    }
+}
+
+fn expiry_of(element: Element<'_>) -> Option<i64> {
+    element.as_int().filter(|&at_ms| at_ms != 0)
+}
+
+#[derive(Clone)]
+pub(super) struct Iter<'a>(listpack::Iter<'a>);
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = Triplet<'a>;
+
+    fn next(&mut self) -> Option<Triplet<'a>> {
+        Some((self.0.next()?, self.0.next()?, expiry_of(self.0.next()?)))
+    }
+}

@@ -1,0 +1,547 @@
+//! Sets. A set with few members is an intset if all members are integers, and a listpack if all
+//! members are short. All other sets are hash tables of [`Member`]s. The encoding changes in the
+//! same cases as in Redis. The caller passes the limits. Used by the commands and the persistence
+//! formats.
+
+pub mod algebra;
+mod random;
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use base::alloc::Mover;
+use base::hash::hash;
+use base::numbers;
+
+use super::frozen::{Batch, Freezable, Frozen, Item, Outline};
+use super::member::Member;
+use super::{Encoding, Type};
+use crate::data::hashtable::{self, Lookup, Stats, Table, position_of};
+use crate::data::intset::{self, Intset};
+use crate::data::listpack::{self, Element, Listpack};
+use crate::data::thin::{Big, Either, Slim};
+
+/// A scan visits at most this many buckets per requested member (Redis: maxiterations).
+const SCAN_BUCKETS_PER_MEMBER: usize = 10;
+
+/// The limits up to which a set is an intset or a listpack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The most members of an intset (set-max-intset-entries).
+    pub intset_entries: usize,
+    /// The most members of a listpack (set-max-listpack-entries).
+    pub listpack_entries: usize,
+    /// The greatest length of a member of a listpack in bytes (set-max-listpack-value).
+    pub listpack_value: usize,
+}
+
+impl Limits {
+    pub const DEFAULT: Limits =
+        Limits { intset_entries: 512, listpack_entries: 128, listpack_value: 64 };
+
+    fn intset_entries_max(self) -> usize {
+        self.intset_entries.min(intset::ENTRIES_MAX)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Duplicates;
+
+#[derive(Clone)]
+pub struct Set(Slim<Slim<Intset, Listpack>, Big<Members>>);
+
+enum Repr<I, L, T> {
+    Intset(I),
+    Listpack(L),
+    Table(T),
+}
+
+impl Set {
+    /// Creates an empty set. The caller must add members before clients can see the set.
+    pub fn new() -> Self {
+        Set::of_intset(Intset::new())
+    }
+
+    /// Creates an empty set for about `hint` members. `first` is the first member (Redis:
+    /// setTypeCreate).
+    pub fn for_members(first: &[u8], hint: usize, limits: Limits) -> Self {
+        if hint <= limits.intset_entries && numbers::is_canonical_int(first) {
+            Set::new()
+        } else if hint <= limits.listpack_entries {
+            Set::empty_listpack()
+        } else {
+            Set::empty_table()
+        }
+    }
+
+    fn of_intset(intset: Intset) -> Self {
+        Set(Slim::a(Slim::a(intset)))
+    }
+
+    fn of_listpack(listpack: Listpack) -> Self {
+        Set(Slim::a(Slim::b(listpack)))
+    }
+
+    fn of_members(members: Members) -> Self {
+        Set(Slim::b(Big::from(members)))
+    }
+
+    #[inline]
+    fn repr(&self) -> Repr<&Intset, &Listpack, &Members> {
+        match self.0.get() {
+            Either::A(small) => match small.get() {
+                Either::A(intset) => Repr::Intset(intset),
+                Either::B(listpack) => Repr::Listpack(listpack),
+            },
+            Either::B(members) => Repr::Table(members),
+        }
+    }
+
+    #[inline]
+    fn repr_mut(&mut self) -> Repr<&mut Intset, &mut Listpack, &mut Members> {
+        match self.0.get_mut() {
+            Either::A(small) => match small.get_mut() {
+                Either::A(intset) => Repr::Intset(intset),
+                Either::B(listpack) => Repr::Listpack(listpack),
+            },
+            Either::B(members) => Repr::Table(members),
+        }
+    }
+
+    fn empty_listpack() -> Self {
+        Set::of_listpack(Listpack::new())
+    }
+
+    fn empty_table() -> Self {
+        Set::of_members(Members::new())
+    }
+
+    /// Creates a set that is a table.
+    pub fn from_members(members: Vec<Member>) -> Result<Self, Duplicates> {
+        let bytes = members.iter().map(Member::heap_bytes).sum();
+        let table = Table::of_distinct(members).ok_or(Duplicates)?;
+        Ok(Set::of_members(Members { table, bytes, frozen: None }))
+    }
+
+    /// Creates a set from an intset, in the encoding that the limits allow.
+    pub fn from_intset(intset: Intset, limits: Limits) -> Self {
+        let mut set = Set::of_intset(intset);
+        if set.len() > limits.intset_entries {
+            set.make_table();
+        }
+        set
+    }
+
+    /// Creates a set from a listpack, in the encoding that the limits allow.
+    pub fn from_listpack(listpack: Listpack, limits: Limits) -> Result<Self, Duplicates> {
+        if listpack.len() <= limits.listpack_entries {
+            let unique = listpack.is_unique(1);
+            return if unique { Ok(Set::of_listpack(listpack)) } else { Err(Duplicates) };
+        }
+        let mut members = Members::new();
+        let mut digits = itoa::Buffer::new();
+        let unique = listpack.iter().all(|member| members.add(member.bytes(&mut digits)));
+        if unique { Ok(Set::of_members(members)) } else { Err(Duplicates) }
+    }
+
+    /// Creates a set from a listpack that may contain duplicates. Redis accepts such listpacks. The
+    /// duplicates disappear when the set becomes a table.
+    pub fn from_repeating(listpack: Listpack, limits: Limits) -> Self {
+        let mut set = Set::of_listpack(listpack);
+        if set.len() > limits.listpack_entries {
+            set.make_table();
+        }
+        set
+    }
+
+    /// Moves some members out of sparse pages: see
+    /// [`ValueMut::relocate`](super::ValueMut::relocate).
+    pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
+        if let (0, Either::B(members)) = (cursor, self.0.get_mut()) {
+            members.relocate(mover);
+        }
+        match self.repr_mut() {
+            Repr::Intset(intset) => intset.relocate(mover),
+            Repr::Listpack(listpack) => listpack.relocate(mover),
+            Repr::Table(members) => return members.table.relocate(cursor, mover, Member::relocate),
+        }
+        0
+    }
+
+    // ---- reading
+
+    #[inline]
+    pub fn len(&self) -> usize {
+        match self.repr() {
+            Repr::Intset(intset) => intset.len(),
+            Repr::Listpack(listpack) => listpack.len(),
+            Repr::Table(members) => members.table.len(),
+        }
+    }
+
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        match self.repr() {
+            Repr::Intset(intset) => intset.is_empty(),
+            Repr::Listpack(listpack) => listpack.is_empty(),
+            Repr::Table(members) => members.table.is_empty(),
+        }
+    }
+
+    pub fn encoding(&self) -> Encoding {
+        match self.repr() {
+            Repr::Intset(_) => Encoding::Intset,
+            Repr::Listpack(_) => Encoding::Listpack,
+            Repr::Table(_) => Encoding::Hashtable,
+        }
+    }
+
+    pub(super) fn address(&self) -> *const u8 {
+        self.0.address()
+    }
+
+    /// Returns the heap memory in bytes. Takes constant time.
+    pub fn heap_bytes(&self) -> usize {
+        match self.repr() {
+            Repr::Intset(intset) => intset.heap_bytes(),
+            Repr::Listpack(listpack) => listpack.heap_bytes(),
+            Repr::Table(members) => Big::<Members>::heap_bytes() + members.heap_bytes(),
+        }
+    }
+
+    /// Returns the effort of freeing the set. This is roughly the number of allocations.
+    pub fn free_effort(&self) -> usize {
+        match self.repr() {
+            Repr::Intset(_) | Repr::Listpack(_) => 1,
+            Repr::Table(members) => members.table.len(),
+        }
+    }
+
+    /// Returns the bytes of an intset or listpack, in Redis's format. Returns `None` for a table.
+    pub fn packed_bytes(&self) -> Option<&[u8]> {
+        match self.repr() {
+            Repr::Intset(intset) => Some(intset.as_bytes()),
+            Repr::Listpack(listpack) => Some(listpack.as_bytes()),
+            Repr::Table(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn prefetch_bucket(&self, hash: u64) {
+        if let Repr::Table(members) = self.repr() {
+            members.table.prefetch_bucket(hash);
+        }
+    }
+
+    /// Prefetches the members that may have this hash value. Called some time after
+    /// [`Set::prefetch_bucket`].
+    #[inline]
+    pub(super) fn prefetch_entry(&self, hash: u64) {
+        if let Repr::Table(members) = self.repr() {
+            members.table.prefetch_entry(hash);
+        }
+    }
+
+    /// Returns statistics of the hash table. Takes time proportional to its size. Returns `None`
+    /// for other encodings.
+    pub fn table_stats(&self) -> Option<Stats> {
+        match self.repr() {
+            Repr::Intset(_) | Repr::Listpack(_) => None,
+            Repr::Table(members) => Some(members.table.stats()),
+        }
+    }
+
+    #[inline]
+    pub fn contains(&self, member: &[u8]) -> bool {
+        match self.repr() {
+            Repr::Intset(intset) => numbers::parse_i64(member).is_some_and(|n| intset.contains(n)),
+            Repr::Listpack(listpack) => listpack.find(member, 0).is_some(),
+            Repr::Table(members) => members.table.contains(hash(member), member),
+        }
+    }
+
+    /// Whether the set contains `member`, which comes from another set.
+    #[inline]
+    pub fn contains_element(&self, member: Element<'_>) -> bool {
+        match (self.repr(), member) {
+            (Repr::Intset(intset), Element::Int(n)) => intset.contains(n),
+            _ => self.contains(member.bytes(&mut itoa::Buffer::new())),
+        }
+    }
+
+    /// Iterates over all members. An intset returns them in ascending order. A listpack keeps its
+    /// order.
+    pub fn iter(&self) -> Iter<'_> {
+        Iter(match self.repr() {
+            Repr::Intset(intset) => Walk::Intset(intset, 0),
+            Repr::Listpack(listpack) => Walk::Listpack(listpack.iter()),
+            Repr::Table(members) => Walk::Table(members.table.iter()),
+        })
+    }
+
+    /// Visits about `count` members and returns the next cursor, or 0 at the end, like
+    /// [`Table::scan`]. If the set is not a table, visits all members at once.
+    pub fn scan<'a>(
+        &'a self,
+        cursor: u64,
+        count: usize,
+        mut visit: impl FnMut(Element<'a>),
+    ) -> u64 {
+        let Repr::Table(members) = self.repr() else {
+            self.iter().for_each(visit);
+            return 0;
+        };
+        let (mut cursor, mut visited) = (cursor, 0);
+        for _ in 0..count.saturating_mul(SCAN_BUCKETS_PER_MEMBER) {
+            cursor = members.table.scan(cursor, |member| {
+                visited += 1;
+                visit(Element::Bytes(member.bytes()));
+            });
+            if cursor == 0 || visited >= count {
+                break;
+            }
+        }
+        cursor
+    }
+
+    // ---- changing
+
+    pub(super) fn table_mut(&mut self) -> Option<&mut dyn Freezable> {
+        match self.repr_mut() {
+            Repr::Intset(_) | Repr::Listpack(_) => None,
+            Repr::Table(members) => Some(members),
+        }
+    }
+
+    /// Converts the set to a table, if its encoding does not allow `hint` members (Redis:
+    /// setTypeMaybeConvert).
+    pub fn convert_for(&mut self, hint: usize, limits: Limits) {
+        let too_many = match self.repr() {
+            Repr::Intset(_) => hint > limits.intset_entries,
+            Repr::Listpack(_) => hint > limits.listpack_entries,
+            Repr::Table(_) => false,
+        };
+        if too_many {
+            self.make_table();
+        }
+    }
+
+    #[inline]
+    pub fn add(&mut self, member: &[u8], limits: Limits) -> bool {
+        match self.repr_mut() {
+            Repr::Table(members) => members.add(member),
+            Repr::Intset(_) => match numbers::parse_i64(member) {
+                Some(n) => self.add_int(n, limits),
+                None => {
+                    self.leave_intset(member, limits);
+                    self.add(member, limits)
+                }
+            },
+            Repr::Listpack(listpack) => {
+                if listpack.find(member, 0).is_some() {
+                    return false;
+                }
+                if listpack.len() < limits.listpack_entries
+                    && member.len() <= limits.listpack_value
+                    && listpack.would_fit(member.len())
+                {
+                    listpack.push_back(member);
+                    return true;
+                }
+                self.make_table().add(member)
+            }
+        }
+    }
+
+    /// Adds a member that comes from another set. Returns whether it is new.
+    pub fn add_element(&mut self, member: Element<'_>, limits: Limits) -> bool {
+        match (self.repr(), member) {
+            (Repr::Intset(_), Element::Int(n)) => self.add_int(n, limits),
+            _ => self.add(member.bytes(&mut itoa::Buffer::new()), limits),
+        }
+    }
+
+    fn add_int(&mut self, n: i64, limits: Limits) -> bool {
+        let Repr::Intset(intset) = self.repr_mut() else {
+            return self.add(itoa::Buffer::new().format(n).as_bytes(), limits);
+        };
+        let added = intset.insert(n);
+        if added && intset.len() > limits.intset_entries_max() {
+            self.make_table();
+        }
+        added
+    }
+
+    /// Converts an intset to an encoding that can contain `member`, which is not an integer.
+    fn leave_intset(&mut self, member: &[u8], limits: Limits) {
+        let Repr::Intset(intset) = self.repr() else { return };
+        let mut digits = itoa::Buffer::new();
+        let ends = [intset.min(), intset.max()].into_iter().flatten();
+        let longest = ends.map(|n| digits.format(n).len()).max().unwrap_or(0);
+        if intset.len() < limits.listpack_entries
+            && member.len().max(longest) <= limits.listpack_value
+            && Listpack::new().would_fit(member.len() + intset.as_bytes().len() * 2)
+        {
+            let mut listpack = Listpack::new();
+            intset.iter().for_each(|n| listpack.push_back(digits.format(n).as_bytes()));
+            *self = Set::of_listpack(listpack);
+        } else {
+            self.make_table();
+        }
+    }
+
+    /// Removes a member. Returns whether the set contained it.
+    pub fn remove(&mut self, member: &[u8]) -> bool {
+        match self.repr_mut() {
+            Repr::Intset(intset) => numbers::parse_i64(member).is_some_and(|n| intset.remove(n)),
+            Repr::Listpack(listpack) => match listpack.find(member, 0) {
+                Some(at) => {
+                    listpack.remove(at, 1);
+                    true
+                }
+                None => false,
+            },
+            Repr::Table(members) => members.remove(member),
+        }
+    }
+
+    /// Removes a member that comes from another set. Returns whether this set contained it.
+    pub fn remove_element(&mut self, member: Element<'_>) -> bool {
+        match (self.repr_mut(), member) {
+            (Repr::Intset(intset), Element::Int(n)) => intset.remove(n),
+            _ => self.remove(member.bytes(&mut itoa::Buffer::new())),
+        }
+    }
+
+    /// Converts the set to a table, unless it is already a table. Returns the table.
+    fn make_table(&mut self) -> &mut Members {
+        if !matches!(self.repr(), Repr::Table(_)) {
+            let mut members = Members::new();
+            let mut digits = itoa::Buffer::new();
+            for member in self.iter() {
+                members.add(member.bytes(&mut digits));
+            }
+            *self = Set::of_members(members);
+        }
+        match self.repr_mut() {
+            Repr::Table(members) => members,
+            Repr::Intset(_) | Repr::Listpack(_) => unreachable!("the encoding was changed above"),
+        }
+    }
+}
+
+/// The members of a set that is a table.
+struct Members {
+    table: Table<Member>,
+    bytes: usize,
+    frozen: Option<Box<Frozen>>,
+}
+
+impl Members {
+    fn new() -> Self {
+        Members { table: Table::new(), bytes: 0, frozen: None }
+    }
+
+    fn heap_bytes(&self) -> usize {
+        self.table.heap_bytes() + self.bytes
+    }
+
+    #[inline]
+    fn add(&mut self, member: &[u8]) -> bool {
+        let hash = hash(member);
+        match self.table.lookup(hash, member) {
+            Lookup::Found(_) => false,
+            Lookup::Vacant(vacant) => {
+                if let Some(frozen) = &mut self.frozen {
+                    frozen.before_insertion(position_of(hash), member);
+                }
+                let entry = Member::new(member);
+                self.bytes += entry.heap_bytes();
+                vacant.insert(entry);
+                true
+            }
+        }
+    }
+
+    fn remove(&mut self, member: &[u8]) -> bool {
+        let hash = hash(member);
+        let Some(removed) = self.table.remove(hash, member) else { return false };
+        if let Some(frozen) = &mut self.frozen {
+            frozen.before_removal(position_of(hash), Item::Member(member));
+        }
+        self.bytes -= removed.heap_bytes();
+        true
+    }
+}
+
+impl Freezable for Members {
+    fn outline(&self) -> Outline {
+        Outline { kind: Type::Set, len: self.table.len(), next_expiry: None }
+    }
+
+    fn frozen(&mut self) -> &mut Option<Box<Frozen>> {
+        &mut self.frozen
+    }
+
+    fn read(&mut self, bytes: usize) -> Option<Batch> {
+        let frozen = self.frozen.as_mut()?;
+        let current = self.table.descend_from(frozen.cursor().map_or(u64::MAX, |(at, _)| at));
+        Some(frozen.read(current.map(|(position, it)| (position, Item::Member(it.bytes()))), bytes))
+    }
+}
+
+impl Clone for Members {
+    fn clone(&self) -> Self {
+        let mut table = Table::new();
+        for entry in &self.table {
+            table.insert(hash(entry.bytes()), entry.clone());
+        }
+        Members { table, bytes: self.bytes, frozen: None }
+    }
+}
+
+pub struct Iter<'a>(Walk<'a>);
+
+enum Walk<'a> {
+    /// An intset, and the index of the next integer.
+    Intset(&'a Intset, usize),
+    Listpack(listpack::Iter<'a>),
+    Table(hashtable::Iter<'a, Member>),
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = Element<'a>;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<Element<'a>> {
+        match &mut self.0 {
+            Walk::Intset(intset, index) => {
+                *index += 1;
+                intset.get(*index - 1).map(Element::Int)
+            }
+            Walk::Listpack(elements) => elements.next(),
+            Walk::Table(members) => members.next().map(|member| Element::Bytes(member.bytes())),
+        }
+    }
+}
+
+impl Default for Set {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+/// Whether both sets have the same members. Encoding and order may differ.
+impl PartialEq for Set {
+    fn eq(&self, other: &Self) -> bool {
+        self.len() == other.len() && self.iter().all(|member| other.contains_element(member))
+    }
+}
+
+impl fmt::Debug for Set {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Set({}, {} members)", self.encoding().name(), self.len())
+    }
+}
