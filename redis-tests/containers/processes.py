@@ -8,12 +8,12 @@ import subprocess
 import threading
 import time
 
-from namespaces import MORTAL
-
 HERE = pathlib.Path(__file__).resolve().parent
 DOCKER_FILES = HERE.parents[1] / ".docker"
 # The time for one command or one wait. It is long enough for a rolling update on a busy machine.
 LIMIT_S = 420
+# The kernel kills a command with this prefix when its parent ends, even after SIGKILL.
+MORTAL = ["setpriv", "--pdeathsig", "KILL"]
 
 
 class Failure(Exception):

@@ -199,11 +199,11 @@ proc target_dir {} {
     return [file join [file dirname [file dirname $::here]] $target]
 }
 
-# Builds a program of redis-tests/programs if needed. Returns its path.
-proc program {name} {
+# Builds a binary of one of the Rust packages in redis-tests, if needed. Returns its path.
+proc program {package name} {
     set root [file dirname [file dirname $::here]]
-    exec cargo build --quiet --manifest-path $root/Cargo.toml --example $name 2>@stderr
-    return [file join [target_dir] debug examples $name]
+    exec cargo build --quiet --manifest-path $root/Cargo.toml -p $package --bin $name 2>@stderr
+    return [file join [target_dir] debug $name]
 }
 
 # Installs the Python packages that redis-tests/programs/NAME.txt lists, if needed. Returns the

@@ -1,12 +1,13 @@
 # Nodes in network namespaces keep the promise of min-replicas-to-ack while they are killed,
 # suspended and cut off, and while the autopilot changes the cluster. The program is
-# redis-tests/programs/cluster_faults. A longer run:
+# redis-tests/faults. A longer run:
 #
 #   CLUSTER_FAULTS_SECONDS=600 CLUSTER_FAULTS_SEED=7 redis-tests/run cluster_faults
 
-# Runs the program, and shows its last lines.
-proc run_in_namespaces {lines args} {
-    set command [list [program cluster_faults] $::binary --seed [setting CLUSTER_FAULTS_SEED 1]]
+# Runs a subcommand of the program, and shows its last lines.
+proc run_in_namespaces {lines subcommand args} {
+    set seed [setting CLUSTER_FAULTS_SEED 1]
+    set command [list [program faults faults] $subcommand $::binary --seed $seed]
     if {![catch {exec {*}$command {*}$args 2>@1} output options]} {
         puts [indent [join [lrange [split $output \n] end-[expr {$lines - 1}] end] \n]]
     } elseif {[lindex [dict get $options -errorcode] 2] == 77} {
@@ -17,9 +18,9 @@ proc run_in_namespaces {lines args} {
 }
 
 test "clients see no anomaly while nodes and links fail" ours {
-    run_in_namespaces 1 --seconds [setting CLUSTER_FAULTS_SECONDS 25]
+    run_in_namespaces 1 cluster --seconds [setting CLUSTER_FAULTS_SECONDS 25]
 }
 
 test "the autopilot forms, grows, heals and shrinks a cluster whose addresses change" ours {
-    run_in_namespaces 7 --autopilot -- --cluster-auto-balance [setting CLUSTER_AUTO_BALANCE no]
+    run_in_namespaces 7 autopilot -- --cluster-auto-balance [setting CLUSTER_AUTO_BALANCE no]
 }

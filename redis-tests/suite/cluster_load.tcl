@@ -1,5 +1,5 @@
 # Slots move while a cluster client reads and writes. The client gets no errors, no key is lost, and
-# no value is old. The client is redis-tests/programs/cluster_load.rs.
+# no value is old. The client is redis-tests/redis_rs/cluster_load.rs.
 #
 # The full test, with 200,000 keys and 5,000 slots, takes some minutes:
 #
@@ -7,7 +7,7 @@
 
 set key_count [setting CLUSTER_LOAD_KEYS 20000]
 set slot_count [setting CLUSTER_LOAD_SLOTS 500]
-set load_program [program cluster_load]
+set load_program [program redis-rs-clients cluster_load]
 
 # Starts the client and returns its channel when every key is written.
 proc start_load {program args} {

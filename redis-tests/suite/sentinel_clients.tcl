@@ -1,6 +1,6 @@
 # The Sentinel clients of redis-py, ioredis and redis-rs write to a failover group through a kill,
-# two partitions and a rolling restart, and lose no acknowledged write. The program is
-# redis-tests/programs/sentinel_clients. The libraries come from their package registries.
+# two partitions and a rolling restart, and lose no acknowledged write. The scenario is
+# redis-tests/faults/scenarios/sentinel_clients.rs. The libraries come from their package registries.
 
 set ioredis ioredis@6.2.0
 
@@ -21,9 +21,9 @@ proc node_package {package} {
 test "the clients of Sentinel go on writing, and lose nothing" ours {
     set programs [file dirname $::here]/programs/sentinel_clients
     set command [list env NODE_PATH=[node_package $ioredis] PYTHONDONTWRITEBYTECODE=1 \
-        PYTHONPATH=[python_packages redis_py] python3 $programs/main.py $::binary \
+        PYTHONPATH=[python_packages redis_py] [program faults faults] sentinel-clients $::binary \
         "redis-py=python3 '$programs/writer.py'" "ioredis=node '$programs/writer.js'" \
-        "redis-rs='[program sentinel_writer]'"]
+        "redis-rs='[program redis-rs-clients sentinel_writer]'"]
     if {![catch {exec {*}$command 2>@1} output options]} {
         puts [indent $output]
     } elseif {[lindex [dict get $options -errorcode] 2] == 77} {

@@ -1,4 +1,4 @@
-// The worker and the producer for BullMQ. main.py describes the files.
+// The worker and the producer for BullMQ. See redis-tests/faults/scenarios/applications.rs.
 
 const fs = require("node:fs");
 const { setTimeout: sleep } = require("node:timers/promises");

@@ -1,4 +1,4 @@
-"""The job and the producers for Celery and RQ. main.py describes the files."""
+"""The job and the producers for Celery and RQ. See redis-tests/faults/scenarios/applications.rs."""
 
 import os
 import sys

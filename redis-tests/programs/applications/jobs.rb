@@ -1,4 +1,5 @@
-# The job and the producer for Sidekiq, which reads REDIS_URL. main.py describes the files.
+# The job and the producer for Sidekiq, which reads REDIS_URL.
+# See redis-tests/faults/scenarios/applications.rs.
 
 require "sidekiq"
 

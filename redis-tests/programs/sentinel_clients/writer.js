@@ -1,4 +1,4 @@
-// The Sentinel client of ioredis. main.py describes the arguments and the output.
+// The Sentinel client of ioredis. See faults/scenarios/sentinel_clients.rs for its interface.
 const Redis = require("ioredis");
 
 const [name, key, ...hosts] = process.argv.slice(2);

@@ -1,4 +1,4 @@
-"""The Sentinel client of redis-py. main.py describes the arguments and the output."""
+"""The Sentinel client of redis-py. See faults/scenarios/sentinel_clients.rs for its interface."""
 
 import itertools
 import sys

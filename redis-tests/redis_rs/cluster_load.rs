@@ -2,7 +2,7 @@
 //! version in the value of each key. Readers check that a key exists, and that its version is at
 //! least the last acknowledged one. A missing or old value always counts as an error.
 //! redis-tests/suite/cluster_load.tcl starts this program. To start it by hand: `cargo run
-//! --example cluster_load -- --help`.
+//! -p redis-rs-clients --bin cluster_load -- --help`.
 //!
 //! The program prints `ready` when all keys are written. It answers each line `count` on standard
 //! input with `count N`, the number of operations so far. `stop`, or the end of the input, ends the

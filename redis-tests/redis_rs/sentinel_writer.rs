@@ -1,4 +1,4 @@
-//! The Sentinel client of redis-rs. main.py describes the arguments and the output.
+//! The Sentinel client of redis-rs. See faults/scenarios/sentinel_clients.rs for its interface.
 
 use std::time::Duration;
 
