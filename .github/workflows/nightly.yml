@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [kubernetes, compose, archive, upgrade, redis, valkey, applications, seeds, models, asan, miri, fuzz]
+        part: [kubernetes, compose, archive, upgrade, redis, valkey, applications, libraries, seeds, models, asan, miri, fuzz]
         include:
           - { part: redis, suite: redis/redis, tag: 7.2.6, variable: REDIS_SOURCE }
           - { part: valkey, suite: valkey-io/valkey, tag: 9.1.0, variable: VALKEY_SOURCE }
@@ -34,6 +34,18 @@ jobs:
           git clone --depth 1 --branch ${{ matrix.tag }} \
             "$GITHUB_SERVER_URL/${{ matrix.suite }}" "$RUNNER_TEMP/suite"
           echo "${{ matrix.variable }}=$RUNNER_TEMP/suite" >>"$GITHUB_ENV"
+
+      # The tags must match the versions in redis-tests/libraries/*/requirements.txt.
+      - name: Get the tests of the client libraries
+        if: matrix.part == 'libraries'
+        run: |
+          get() {
+            git clone --depth 1 --branch "$3" "$GITHUB_SERVER_URL/redis/$2" "$RUNNER_TEMP/$2"
+            echo "$1=$RUNNER_TEMP/$2" >>"$GITHUB_ENV"
+          }
+          get REDIS_PY_SOURCE redis-py v8.1.0
+          get REDISVL_SOURCE redis-vl-python v0.26.0
+          get REDIS_OM_SOURCE redis-om-python v1.1.0
 
       # Only the newest glibc has its source in the package lists.
       - if: matrix.part == 'archive'
