@@ -32,7 +32,7 @@ impl WriteLog {
         self.acknowledged.iter().map(|&(number, _)| number).collect()
     }
 
-    /// Returns the intervals between consecutive acknowledgements, as far as they are after `start`.
+    /// Returns the gaps between consecutive acknowledgements, counting only time after `start`.
     pub fn gaps_since(&self, start: Duration) -> impl Iterator<Item = Duration> {
         self.acknowledged.windows(2).map(move |pair| pair[1].1.saturating_sub(pair[0].1.max(start)))
     }
