@@ -50,6 +50,12 @@ Under the name redis-cli or valkey-cli, the program is a small client.
 /// The environment variable with options that a file and the command line override.
 const DEFAULTS: &str = "REDIS_RUST_DEFAULTS";
 const SENTINEL: &str = "Sentinel mode is not supported";
+const UNOPTIMIZED: &str = "This build is not optimized, and is many times slower than a release \
+    build. For benchmarks and production, use `cargo build --release`.";
+
+fn is_unoptimized() -> bool {
+    env!("REDIS_RUST_PROFILE") != "release"
+}
 
 /// Runs the program with the arguments of the process.
 pub fn main() -> ExitCode {
@@ -70,6 +76,10 @@ fn run(argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
     if let Some(place) = args.iter().position(|arg| arg == b"--local-cluster") {
         let args = [&args[..place], &args[place + 1..]].concat();
         let config = read_config(local_cluster::defaults(), argv, &args)?;
+        if is_unoptimized() {
+            // Whoever tries a local cluster watches the terminal, and not the log file.
+            eprintln!("{UNOPTIMIZED}");
+        }
         let ended = local_cluster::run(&config);
         return ended.map(|()| ExitCode::SUCCESS).map_err(|error| fail(&error.to_string()));
     }
@@ -224,6 +234,9 @@ fn serve(mut config: Config, argv: &[Vec<u8>]) -> Result<ExitCode, ExitCode> {
     checks::warn(&config, huge_pages_off);
     go_to_background(&mut config)?;
     announce_start(argv);
+    if is_unoptimized() {
+        log::warn!("{UNOPTIMIZED}");
+    }
     refuse_modules(&config)?;
     logging::set_main_process();
     daemon::show_title(&config);

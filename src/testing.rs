@@ -9,7 +9,6 @@ use base::io::clock;
 use base::resp::OwnedArgs;
 pub use base::rng::Rng;
 pub use base::text::repr;
-pub use commands::FAMILIES;
 use node::clients::client::ClientFlags;
 use node::clients::{Client, ClientId};
 use node::config::Config;
@@ -18,7 +17,13 @@ pub use node::dispatch::command::{Command, Flags, Group};
 pub use node::dispatch::syntax::{Argument, ArgumentType, arguments_of};
 use node::dispatch::{Table, execute};
 
-pub use crate::modules::register as register_modules;
+pub use crate::modules::{omit_all as omit_all_modules, register as register_modules};
+
+/// Returns the command tables, including those of the modules.
+pub fn families() -> Vec<&'static [Command]> {
+    register_modules();
+    commands::families()
+}
 
 /// A node without an event loop. It runs handlers, but performs none of their tasks.
 pub struct DetachedNode {

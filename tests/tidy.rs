@@ -214,8 +214,10 @@ fn check_words(source: &Source, findings: &mut Findings) {
     if source.folder().is_none() {
         return;
     }
-    for call in DISGUISES {
-        note(call, word_starts(&source.code, call).count());
+    if !source.is_in("consensus/tests") {
+        for call in DISGUISES {
+            note(call, word_starts(&source.code, call).count());
+        }
     }
     for (word, places) in CONFINED {
         if !places.iter().any(|place| source.is_in(place)) {

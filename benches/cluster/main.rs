@@ -1,4 +1,4 @@
-//! Clusters side by side: `cargo bench --bench cluster -- --help`.
+//! Clusters side by side: `cargo bench -p benches --bench cluster -- --help`.
 
 mod forming;
 mod forwarding;

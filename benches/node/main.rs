@@ -1,4 +1,4 @@
-//! Single servers side by side: `cargo bench --bench node -- --help`.
+//! Single servers side by side: `cargo bench -p benches --bench node -- --help`.
 
 mod aof;
 mod big_values;

@@ -1,5 +1,5 @@
 //! Parts of our server, in this process:
-//! `cargo bench --features internals --bench parts -- --help`.
+//! `cargo bench -p benches --bench parts -- --help`.
 
 mod bus;
 mod founding;
@@ -14,6 +14,8 @@ mod timing;
 use bench::Measures;
 
 fn main() -> std::process::ExitCode {
+    redis_rust::testing::register_modules();
+
     let subcommands = [
         table::SUBCOMMAND,
         resp::SUBCOMMAND,

@@ -13,7 +13,6 @@ mod support;
 use std::process::ExitCode;
 
 use anyhow::Result;
-
 use scenarios::{
     applications, autopilot, cluster, failover_time, full_container, group, reshard_time,
     sentinel_clients, unread_replies, upgrade,

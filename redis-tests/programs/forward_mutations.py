@@ -1,15 +1,14 @@
 #!/usr/bin/env python3
-"""Takes the five rules of src/forward out one by one. A seed of the simulator must fail for each.
+"""Takes the five rules of src/node/forward out one by one. A seed of the simulator must fail for each.
 
     forward_mutations.py [NAME...]
 """
 
 import os
-import shutil
 import subprocess
 import sys
 
-from mutations import ROOT, SWITCH, add_switches
+from mutations import ROOT, SWITCH, add_switches, copy_project
 
 SEEDS = range(40)
 
@@ -32,20 +31,19 @@ MUTATIONS = [
 
 def make_copy():
     """Returns the folder of a copy of the project, in which MUTATION chooses the missing rule."""
-    copy = ROOT / "target/mutations"
-    shutil.rmtree(copy, ignore_errors=True)
-    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns("target", ".git", ".cargo"))
+    copy = copy_project()
     for name, _, file, place, new in MUTATIONS:
-        path = copy / "src" / file
+        path = copy / "src/node" / file
         path.write_text(add_switches(path.read_text(), [(name, place, new)]))
-    with open(copy / "src/lib.rs", "a") as library:
+    with open(copy / "src/node/lib.rs", "a") as library:
         library.write(SWITCH)
     return copy
 
 
 def main():
     copy, missed = make_copy(), []
-    cargo = ["cargo", "test", "--quiet", "--lib", "--target-dir", ROOT / "target"]
+    cargo = ["cargo", "test", "--quiet", "--lib", "-p", "redis-rust-simulator",
+             "--target-dir", ROOT / "target"]
     subprocess.run([*cargo, "--no-run"], cwd=copy, check=True)
 
     def fails(mutation, scenario, seed):

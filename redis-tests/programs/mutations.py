@@ -10,7 +10,6 @@ import re
 import shutil
 import subprocess
 import sys
-import tempfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -38,49 +37,50 @@ def add_switches(text, changes):
     return text
 
 
-def serde_options():
-    """Builds the library serde with cargo, and returns the options with which rustc finds it."""
-    command = "cargo build --package serde --message-format json".split()
-    output = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True).stdout
-    files = [Path(file) for line in output.splitlines()
-             for file in json.loads(line).get("filenames", [])]
-    library = next(file for file in files if re.fullmatch(r"libserde(-\w+)?\.rlib", file.name))
-    dependencies = next(file.parent for file in files if file.parent.name == "deps")
-    return ["--extern", f"serde={library}", "-L", f"dependency={dependencies}"]
+def copy_project():
+    """Returns the directory of a fresh copy of the project, to which switches can be added."""
+    copy = ROOT / "target/mutations"
+    shutil.rmtree(copy, ignore_errors=True)
+    shutil.copytree(ROOT, copy, ignore=shutil.ignore_patterns("target", ".git", ".cargo"))
+    return copy
 
 
-def compile_search(copy, module, tests, mutations):
-    """Builds one program with all mutations. The variable MUTATION chooses one of them."""
-    for part in "src/base", module, "tests/models":
-        shutil.copytree(ROOT / part, copy / part)
-    for path in (copy / module).iterdir():
+def compile_search(module, mutations):
+    """Builds one test program with all mutations, and returns its path. The variable MUTATION
+    chooses one of them."""
+    copy = copy_project()
+    for path in (copy / "src/consensus" / module).iterdir():
         changes = [(name, place, new) for name, _, *changes in mutations
                    for file, place, new in changes if file == path.name]
         path.write_text(add_switches(path.read_text(), changes))
-    main_file = copy / tests / "main.rs"
-    main_file.write_text(main_file.read_text() + SWITCH)
-    options = "--edition 2024 --test -O -C codegen-units=1 -A warnings".split() + serde_options()
-    subprocess.run(["rustc", *options, "-o", copy / "search", main_file], check=True)
+    with open(copy / "src/consensus/lib.rs", "a") as library:
+        library.write(SWITCH)
+
+    command = "cargo test --release -p redis-rust-consensus --test models --no-run".split()
+    command += ["--config", "profile.release.package.redis-rust-consensus.opt-level=3"]
+    command += ["--message-format=json-render-diagnostics", "--target-dir", ROOT / "target"]
+    output = subprocess.run(command, cwd=copy, stdout=subprocess.PIPE, text=True, check=True).stdout
+    messages = map(json.loads, output.splitlines())
+    return next(message["executable"] for message in messages if message.get("executable"))
 
 
-def main(module, tests, mutations):
-    """`module` is the folder under test. `tests` is the folder of the search."""
+def main(module, model, mutations):
+    """`module` is the module of the consensus crate under test, and `model` is its model checker."""
     names, missed = sys.argv[1:], []
-    with tempfile.TemporaryDirectory() as folder:
-        compile_search(Path(folder), module, tests, mutations)
-        print("| mutation | bounds | steps | violation |\n|---|---|---|---|")
-        for name, bounds, *_ in mutations:
-            if names and name not in names:
-                continue
-            env = dict(os.environ, MUTATION=name, BOUNDS=bounds)
-            command = [Path(folder) / "search", "chosen_bounds"]
-            output = subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True).stdout
-            found = re.search(r"violation after (\d+) steps: (.*)", output)
-            steps, violation = found.groups() if found else ("", "NONE")
-            print(f"| {name} | {bounds} | {steps} | {violation} |", flush=True)
-            if names:
-                print(output)
-            if not found:
-                missed.append(name)
+    search = compile_search(module, mutations)
+    print("| mutation | bounds | steps | violation |\n|---|---|---|---|")
+    for name, bounds, *_ in mutations:
+        if names and name not in names:
+            continue
+        env = dict(os.environ, MUTATION=name, BOUNDS=bounds)
+        command = [search, f"{model}::chosen_bounds"]
+        output = subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True).stdout
+        found = re.search(r"violation after (\d+) steps: (.*)", output)
+        steps, violation = found.groups() if found else ("", "NONE")
+        print(f"| {name} | {bounds} | {steps} | {violation} |", flush=True)
+        if names:
+            print(output)
+        if not found:
+            missed.append(name)
     if missed:
         sys.exit(f"not noticed: {', '.join(missed)}")

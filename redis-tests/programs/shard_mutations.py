@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Shows that the search in tests/models/shard notices when a rule of the shard protocol is missing.
+"""Shows that the search in src/consensus/tests/models/shard notices when a rule of the shard protocol is missing.
 
     shard_mutations.py [NAME...]
 
-This program changes a copy of src/shard, and compiles the search with rustc. Then it prints for each
+This program changes a copy of src/consensus/shard, and compiles the search. Then it prints for each
 mutation the violation and the length of its trace, and with names also the traces. It fails if the
 search misses a mutation.
 """
@@ -13,7 +13,7 @@ import sys
 sys.dont_write_bytecode = True
 from mutations import main
 
-# A name begins with the number of an invariant in src/shard/mod.rs. mutations.py has the format.
+# A name begins with the number of an invariant in src/consensus/shard/mod.rs. mutations.py has the format.
 IS_REPLICA = "self.role == Role::Replica"
 MAY_CONFIRM = "is_current && !self.is_dirty && self.members().version.is_some()"
 HAS_ALL = "status.position >= self.position"
@@ -87,4 +87,4 @@ MUTATIONS = [
 ]
 
 if __name__ == "__main__":
-    main("src/shard", "tests/models/shard", MUTATIONS)
+    main("shard", "shard", MUTATIONS)

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Shows that the search in tests/models/slot notices when a rule of src/slot_map is missing.
+"""Shows that the search in src/consensus/tests/models/slot notices when a rule of src/consensus/slot_map is missing.
 
     slot_mutations.py [NAME...]
 
-This program changes a copy of src/slot_map, and compiles the search with rustc. Then it prints for
+This program changes a copy of src/consensus/slot_map, and compiles the search. Then it prints for
 each mutation the violation and the length of its trace, and with names also the traces. It fails if
 the search misses a mutation.
 """
@@ -16,7 +16,7 @@ from mutations import main
 # Two rules only spare the operator a repair. Without them, the rule for split slots saves the key.
 NO_SPLIT = ("rules.rs", "«self.has_keys» && matches!(", "false")
 
-# A name begins with the number of an invariant in src/slot_map/mod.rs. mutations.py has the format.
+# A name begins with the number of an invariant in src/consensus/slot_map/mod.rs. mutations.py has the format.
 MUTATIONS = [
     ("1-greater-wins", "members-2",
      ("slot.rs", "Some(version) > self.known", "true"),
@@ -171,4 +171,4 @@ MUTATIONS = [
 ]
 
 if __name__ == "__main__":
-    main("src/slot_map", "tests/models/slot", MUTATIONS)
+    main("slot_map", "slot", MUTATIONS)

@@ -9,6 +9,7 @@
 //! | [`sentinel`] | Describes a failover group in the terms of Redis Sentinel. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
+#![allow(clippy::len_without_is_empty, reason = "an `is_empty` without a caller is dead code")]
 
 pub mod autopilot;
 pub mod planner;

@@ -7,7 +7,7 @@ use node::dispatch::declare::*;
 use node::dispatch::keyspec::{self, Begin, Find, KeyFlags, Search};
 use node::dispatch::syntax::{self, Argument, ArgumentType};
 use node::dispatch::{Context, Registered, Table};
-use storage::value::extension::modules;
+use node::module;
 
 const COMMAND_SUBCOMMANDS: &[Command] = &[
     Command::new("command|count", 2, command_count)
@@ -134,8 +134,8 @@ impl Filter<'_> {
     fn admits(&self, registered: &Registered) -> bool {
         match *self {
             Filter::All => true,
-            Filter::Module(name) => modules().any(|it| {
-                it.name.as_bytes() == name && it.group == registered.command.group.name()
+            Filter::Module(name) => module::all().iter().any(|it| {
+                it.name.as_bytes() == name && it.groups.contains(&registered.command.group.name())
             }),
             Filter::Category(category) => category
                 .is_some_and(|category| registered.command.acl_categories().contains(category)),

@@ -58,7 +58,7 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Sets all directives or none, and replies.
-pub(super) fn set_directives(ctx: &mut Context<'_>, pairs: &[(&[u8], &[u8])]) -> Result<(), Error> {
+pub fn set_directives(ctx: &mut Context<'_>, pairs: &[(&[u8], &[u8])]) -> Result<(), Error> {
     let caller = Caller { loading: ctx.core.is_loading_any(), local: ctx.client.is_local() };
     if sharing::is_wanted(ctx) {
         return share(ctx, pairs, caller);

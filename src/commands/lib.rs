@@ -1,65 +1,66 @@
-//! The handlers of all commands, grouped into families. Each family declares its commands in a
+//! The commands of Redis 7.2 and its successors, apart from those of modules.
+//!
+//! The handlers are grouped into families. Each family declares its commands in a
 //! table `COMMANDS`. A handler parses all arguments before it changes data or writes a reply.
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
 
-pub mod acl;
-pub mod bits;
-pub mod blocking_lists;
-pub mod client;
-pub mod cluster;
-pub mod command;
-pub mod command_log;
+mod acl;
+mod bits;
+mod blocking_lists;
+mod client;
+mod cluster;
+mod command;
+mod command_log;
 mod computed;
 pub mod config;
-pub mod connection;
+mod connection;
 pub mod debug;
-pub mod dump;
+mod dump;
 mod expire;
-pub mod failover;
+mod failover;
 mod field_options;
 pub mod functions;
-pub mod geo;
-pub mod hash_fields;
-pub mod hashes;
-pub mod hot_keys;
-pub mod hyperloglog;
+mod geo;
+mod hash_fields;
+mod hashes;
+mod hot_keys;
+mod hyperloglog;
 mod increx;
 mod key_batches;
-pub mod keys;
-pub mod latency;
+mod keys;
+mod latency;
 mod lcs;
-pub mod lists;
-pub mod lolwut;
-pub mod memory;
-pub mod migrate;
-pub mod modules;
+mod lists;
+mod lolwut;
+mod memory;
+mod migrate;
+mod modules;
 mod object;
-pub mod persistence;
-pub mod pubsub;
-pub mod replicaof;
-pub mod replication;
+mod persistence;
+mod pubsub;
+mod replicaof;
+mod replication;
 mod scan;
-pub mod scripting;
-mod search;
+mod scripting;
 mod sentinel;
-pub mod server;
+mod server;
 mod set_algebra;
-pub mod sets;
-pub mod sort;
-pub mod streams;
+mod sets;
+mod sort;
+mod streams;
 mod string_options;
 pub mod strings;
 #[cfg(test)]
 mod tests;
 mod tracking;
-pub mod transactions;
+mod transactions;
 mod typed;
-pub mod zset_algebra;
-pub mod zset_blocking;
-pub mod zset_pops;
-pub mod zset_ranges;
-pub mod zsets;
+mod zset_algebra;
+mod zset_blocking;
+mod zset_pops;
+mod zset_ranges;
+mod zsets;
 
 use std::io;
 use std::sync::LazyLock;
@@ -67,19 +68,13 @@ use std::sync::LazyLock;
 use node::config::{Config, LoadError};
 use node::dispatch::command::Group;
 use node::dispatch::{Command, Table};
-use node::types;
 
-/// The tables of all families. A node builds its command table from them.
-pub const FAMILIES: &[&[Command]] = &{
-    let mut all = [BUILT_IN[0]; BUILT_IN.len() + types::ALL.len()];
-    let mut at = 0;
-    while at < all.len() {
-        all[at] =
-            if at < BUILT_IN.len() { BUILT_IN[at] } else { types::ALL[at - BUILT_IN.len()].1 };
-        at += 1;
-    }
-    all
-};
+/// Returns the tables of all families and of all modules. A node builds its command table from
+/// them.
+pub fn families() -> Vec<&'static [Command]> {
+    let of_modules = node::module::all().iter().map(|module| module.commands);
+    BUILT_IN.iter().copied().chain(of_modules).collect()
+}
 
 const BUILT_IN: &[&[Command]] = &[
     acl::COMMANDS,
@@ -111,7 +106,6 @@ const BUILT_IN: &[&[Command]] = &[
     replicaof::COMMANDS,
     replication::COMMANDS,
     scripting::COMMANDS,
-    search::COMMANDS,
     server::COMMANDS,
     sets::COMMANDS,
     sort::COMMANDS,
@@ -127,8 +121,7 @@ const BUILT_IN: &[&[Command]] = &[
 
 /// All ports number the commands alike, but no port lets its clients call all of them.
 fn all_commands() -> Table {
-    storage::value::extension::register(types::ALL.iter().map(|&(kind, _)| kind));
-    Table::new(&[FAMILIES, &[sentinel::COMMANDS]].concat())
+    Table::new(&[&families()[..], &[sentinel::COMMANDS]].concat())
 }
 
 fn data_commands() -> Table {

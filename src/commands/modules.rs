@@ -4,7 +4,7 @@
 use base::resp::{Error, Reply};
 use node::dispatch::Context;
 use node::dispatch::declare::*;
-use storage::value::extension::modules;
+use node::module;
 
 pub fn module_help(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.help(
@@ -30,8 +30,8 @@ pub fn module_list(ctx: &mut Context<'_>) -> Result<(), Error> {
 }
 
 pub(super) fn write_list(reply: &mut Reply) {
-    reply.array(modules().count());
-    for module in modules() {
+    reply.array(module::all().len());
+    for module in module::all() {
         reply.map(4);
         ["name", module.name, "ver"].iter().for_each(|word| reply.bulk(word.as_bytes()));
         reply.int(module.version.into());

@@ -96,8 +96,8 @@ pub fn replconf(ctx: &mut Context<'_>) -> Result<(), Error> {
                 expire_for_replica(ctx, index);
                 return Ok(());
             }
-            // Only replicas answer GETACK, and only to their primary (`server/primary_link.rs`).
-            // Other clients get no reply.
+            // Only replicas answer GETACK, and only to their primary
+            // (`event_loop/primary_link.rs`). Other clients get no reply.
             b"getack" => return Ok(()),
             b"backup" => backup(ctx, value)?,
             name => set_option(ctx.core.replication.options_mut(ctx.client.id), name, value)?,

@@ -11,10 +11,10 @@ use node::core::Task;
 use node::core::info::Sections;
 use node::dispatch::declare::*;
 use node::dispatch::{Context, one_server, scripts};
+use node::module::flush_with_definitions;
 use storage::keyspace::Free;
 
 use super::lolwut::lolwut;
-use super::search::flush_with_catalog;
 
 pub fn dbsize(ctx: &mut Context<'_>) -> Result<(), Error> {
     ctx.client.reply.int(ctx.core.keyspace.dbsize(ctx.client.db) as i64);
@@ -27,7 +27,7 @@ pub fn flushall(ctx: &mut Context<'_>) -> Result<(), Error> {
     if waits_for_take(ctx, None)? {
         return Ok(());
     }
-    flush_with_catalog(ctx, None, |ctx| {
+    flush_with_definitions(ctx, None, |ctx| {
         flush(ctx, None, free);
         let loads = ctx.core.is_loading();
         if !loads && (ctx.core.snapshots.is_saving() || !ctx.core.config.save.is_empty()) {
@@ -43,7 +43,7 @@ pub fn flushdb(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     let db = Some(ctx.client.db);
-    flush_with_catalog(ctx, db, |ctx| flush(ctx, db, free))
+    flush_with_definitions(ctx, db, |ctx| flush(ctx, db, free))
 }
 
 pub(super) fn parse_flush(ctx: &Context<'_>, first: usize) -> Result<Free, Error> {

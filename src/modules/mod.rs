@@ -1,6 +1,110 @@
-//! The modules of this build.
+//! The list of modules. Each is a crate in this directory and a cargo feature, and this is the only
+//! file that depends on these features. [`node::module`] defines the interface that they implement.
 
-/// Makes the modules known to the process.
+use node::module::{Module, OmittedModule};
+
+static INCLUDED: &[&Module] = &[
+    #[cfg(feature = "json")]
+    &json::MODULE,
+    #[cfg(feature = "bloom")]
+    &bloom::MODULE,
+    #[cfg(feature = "vector-set")]
+    &vector_set::MODULE,
+    #[cfg(feature = "search")]
+    &search::MODULE,
+];
+
+static OMITTED: &[OmittedModule] = &[
+    #[cfg(not(feature = "json"))]
+    JSON,
+    #[cfg(not(feature = "bloom"))]
+    BLOOM,
+    #[cfg(not(feature = "vector-set"))]
+    VECTOR_SET,
+    #[cfg(not(feature = "search"))]
+    SEARCH,
+];
+
+const JSON: OmittedModule = OmittedModule {
+    feature: "json",
+    groups: &["json"],
+    commands: &["JSON."],
+    type_name: Some("ReJSON-RL"),
+    definition_fields: &[],
+    item_prefix: None,
+};
+
+const BLOOM: OmittedModule = OmittedModule {
+    feature: "bloom",
+    groups: &["bloom"],
+    commands: &["BF."],
+    type_name: Some("MBbloom--"),
+    definition_fields: &[],
+    item_prefix: None,
+};
+
+const VECTOR_SET: OmittedModule = OmittedModule {
+    feature: "vector-set",
+    groups: &["vectorset"],
+    commands: &[
+        "VADD",
+        "VCARD",
+        "VDIM",
+        "VEMB",
+        "VGETATTR",
+        "VINFO",
+        "VISMEMBER",
+        "VLINKS",
+        "VRANDMEMBER",
+        "VRANGE",
+        "VREM",
+        "VSETATTR",
+        "VSIM",
+    ],
+    type_name: Some("vectorset"),
+    definition_fields: &[],
+    item_prefix: None,
+};
+
+const SEARCH: OmittedModule = OmittedModule {
+    feature: "search",
+    groups: &["search"],
+    commands: &["FT."],
+    type_name: None,
+    definition_fields: &["search-entry"],
+    item_prefix: Some("search/"),
+};
+
+/// Makes the modules of this build known to the process.
 pub fn register() {
-    storage::value::extension::register(node::types::ALL.iter().map(|&(kind, _)| kind));
+    node::module::register(INCLUDED, OMITTED);
+}
+
+/// Makes the process behave like a build without any module. A test must call this before it
+/// creates its first `Config`.
+pub fn omit_all() {
+    node::module::register(&[], &[JSON, BLOOM, VECTOR_SET, SEARCH]);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_module_can_be_recognized_by_a_build_without_it() {
+        for module in INCLUDED {
+            let descriptions = [JSON, BLOOM, VECTOR_SET, SEARCH];
+            let description = descriptions.iter().find(|omitted| omitted.groups == module.groups);
+            let description = description.expect(module.name);
+
+            assert_eq!(description.type_name, module.types.first().map(|kind| kind.name));
+            for command in module.commands {
+                assert!(
+                    description.has_command(command.full_name.as_bytes()),
+                    "{}",
+                    command.full_name
+                );
+            }
+        }
+    }
 }

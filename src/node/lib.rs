@@ -11,8 +11,10 @@
 //! | [`snapshot`], [`aof`], [`durability`] | Persistence, and replies that wait for a commit. |
 //! | [`replication`], [`migration`] | Copying data to replicas and to other shards. |
 //! | [`forward`] | The proxy behind the standalone port. |
+//! | [`module`] | The interface through which modules, such as JSON and search, plug in. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
+#![allow(clippy::len_without_is_empty, reason = "an `is_empty` without a caller is dead code")]
 
 pub mod acl;
 pub mod aof;
@@ -22,11 +24,9 @@ pub mod core;
 pub mod dispatch;
 pub mod durability;
 pub mod forward;
-pub mod json;
 pub mod memory;
 pub mod migration;
+pub mod module;
 pub mod observe;
 pub mod replication;
-pub mod search;
 pub mod snapshot;
-pub mod types;

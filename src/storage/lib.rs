@@ -10,6 +10,7 @@
 //! | [`rdb`] | The RDB format of snapshots and of DUMP payloads. |
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types))]
 #![deny(unsafe_code)]
+#![allow(clippy::len_without_is_empty, reason = "an `is_empty` without a caller is dead code")]
 
 pub mod data;
 pub mod keyspace;

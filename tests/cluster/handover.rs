@@ -1,5 +1,5 @@
-//! A primary hands its slots over when it gets a signal. `src/simulator/scenarios/handover.rs`
-//! tests the rules.
+//! A primary hands its slots over when it gets a signal.
+//! `src/simulator/simulation/scenarios/handover.rs` tests the rules.
 
 use common::cluster::Member;
 use common::program::{Program, log_in};

@@ -1,5 +1,5 @@
 //! Replicas in a cluster, over sockets: they copy their primary, redirect clients, and take over.
-//! `src/simulator/scenarios` tests the rules of failovers.
+//! `src/simulator/simulation/scenarios` tests the rules of failovers.
 
 use common::cluster::{Member, start_cluster, wait_for_cluster};
 use common::replica::Replica;

@@ -1,4 +1,4 @@
-//! Search over all shards. `src/simulator/searches.rs` adds failovers and partitions.
+//! Search over all shards. `src/simulator/simulation/searches.rs` adds failovers and partitions.
 
 use common::cluster::{Member, start_cluster, wait_for_cluster};
 use common::search::{compare_with_scan, create_indexes, dialogue, figure, write_randomly};

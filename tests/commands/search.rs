@@ -1,4 +1,5 @@
-//! Search on one node and its replica. `src/search/` tests the query language and the pipeline.
+//! Search on one node and its replica. `src/modules/search/` tests the query language and the
+//! pipeline.
 
 use std::collections::BTreeSet;
 

@@ -24,6 +24,12 @@ pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
 }
 
+impl Default for Authority {
+    fn default() -> Self {
+        Authority::new()
+    }
+}
+
 impl Authority {
     /// Creates an authority and certificates for `server` and `client`.
     pub fn new() -> Authority {

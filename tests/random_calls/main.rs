@@ -20,11 +20,11 @@ mod values;
 
 use std::ops::Range;
 
-use redis_rust::testing::{Command, FAMILIES};
+use redis_rust::testing::{Command, families};
 
 /// Returns all commands and subcommands that have a handler.
 fn commands() -> impl Iterator<Item = &'static Command> {
-    let all = FAMILIES.iter().flat_map(|family| family.iter());
+    let all = families().into_iter().flat_map(|family| family.iter());
     all.flat_map(|command| {
         let runs_alone = !command.is_container() || command.arity == -1;
         runs_alone.then_some(command).into_iter().chain(command.subcommands)

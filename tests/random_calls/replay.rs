@@ -228,7 +228,7 @@ impl Run {
         let writes =
             |command: &&Command| command.flags.intersects(Flags::WRITE | Flags::EDITS_READ_KEYS);
         // Their syntax says too little for valid calls. `tests/commands/search.rs` replays them.
-        let is_search = |it: &&Command| it.group == Group::Search;
+        let is_search = |it: &&Command| it.group == Group::Extension("search");
         let is_for_slots =
             |it: &&Command| matches!(it.full_name, "cluster|flushslot" | "trimslots");
         let commands: Vec<_> = crate::commands()

@@ -108,7 +108,7 @@ pub fn choices(command: &Command, argument: &Argument) -> Option<Choices> {
         ("vrange", "end") => ("+ + [c (c [x (b", "- ( a <empty>"),
         ("vrandmember", "count") => ("1 2 9 -1 -7", "0 x 4294967296"),
         ("ft.create" | "ft.alter", "definition") => ("a TAG TEXT NUMERIC GEO", TEXT_EDGES),
-        _ if command.group == Group::Search => ("a a ha *", TEXT_EDGES),
+        _ if command.group == Group::Extension("search") => ("a a ha *", TEXT_EDGES),
         ("setbit", "value") => ("0 1", "2"),
         ("sort" | "sort_ro", "pattern") => ("* h*->a h*->b # nosort", "<keyword>"),
         ("pfdebug", "subcommand") => ("todense encoding decode", "getreg"),

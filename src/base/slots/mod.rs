@@ -92,8 +92,8 @@ fn hash_tag(key: &[u8]) -> Option<Range<usize>> {
     (len > 0).then_some(start..start + len)
 }
 
-/// Per-slot key counts. This is all that the cluster protocol knows about the keyspace, which is why
-/// the `cluster` crate does not depend on `storage`.
+/// Per-slot key counts. This is all that the cluster protocol knows about the keyspace, which is
+/// why the `cluster` crate does not depend on `storage`.
 pub trait SlotKeys {
     /// Counts the keys of all databases. In a failover group, each slot counts all keys.
     fn keys_in_slot(&self, slot: Slot) -> usize;

@@ -1,5 +1,5 @@
 //! The requests of an operator that concern the whole cluster. Each is a shared item
-//! (`cluster/shared/`), so a request survives any planner.
+//! (`cluster/protocol/shared/`), so a request survives any planner.
 
 use base::bounds;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
 //! Tests of one autopilot that gets messages which no correct node sends. The tests with several
-//! nodes are in `simulator/scenarios/autopilot`.
+//! nodes are in `simulator/simulation/scenarios/autopilot`.
 
 use super::orders::Order;
 use super::*;

@@ -11,7 +11,8 @@
 //! `describe.rs` has the fields of the replies, and `events.rs` finds the events. The handlers are
 //! in `commands/sentinel.rs`.
 //!
-//! `cluster/role/group.rs` decides whether a primary may be named. `dispatch/group.rs` is the gate.
+//! `protocol/role/group.rs` decides whether a primary may be named. `dispatch/group.rs` is the
+//! gate.
 
 mod describe;
 mod events;

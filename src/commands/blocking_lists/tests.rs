@@ -15,7 +15,7 @@ use node::dispatch::{Context, Table, execute};
 use storage::keyspace::waiting::WaitFor;
 use storage::value::ValueRef;
 
-use crate::FAMILIES;
+use crate::families;
 
 const START_MS: u64 = 1_000_000;
 
@@ -47,7 +47,7 @@ struct Node {
 impl Node {
     fn new() -> Node {
         static TABLE: LazyLock<Table> =
-            LazyLock::new(|| Table::new(&[FAMILIES, &[WAITLEN]].concat()));
+            LazyLock::new(|| Table::new(&[&families()[..], &[WAITLEN]].concat()));
         let table = &*TABLE;
         let now = Now::at(START_MS * 1000);
         Node { core: Core::new(Config::default(), table.full_names(), now), table, now }

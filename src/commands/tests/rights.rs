@@ -8,7 +8,7 @@ use node::dispatch::{Registered, Table, rights};
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use crate::FAMILIES;
+use crate::families;
 
 const READ: u8 = 1;
 const WRITE: u8 = 2;
@@ -191,7 +191,7 @@ proptest! {
         own in any_rules(),
         selectors in proptest::collection::vec(any_rules(), 0..3),
     ) {
-        let table = Table::new(FAMILIES);
+        let table = Table::new(&families());
         let context =
             RuleContext { commands: &table, all_channels: false, forbids_password: false };
         let mut user = User::new(b"alice", false);

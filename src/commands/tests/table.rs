@@ -11,7 +11,7 @@ use node::dispatch::syntax::{self, Argument, ArgumentType};
 use node::dispatch::{Registered, Table};
 use serde_json::{Map, Value, json};
 
-use crate::FAMILIES;
+use crate::families;
 
 /// One command per line.
 const REDIS_7_2: &str = include_str!("../../../tests/data/commands-7.2.jsonl");
@@ -168,14 +168,14 @@ const OURS_ALONE: &[&str] = &[
 
 #[test]
 fn every_command_matches_its_description_in_a_real_server() {
-    let table = Table::new(FAMILIES);
+    let table = Table::new(&families());
     let servers = [("Redis 7.2", REDIS_7_2), NEWER[0], NEWER[1]];
     let servers = servers.map(|(server, file)| (server, descriptions(file)));
     let mut wrong = Vec::new();
     for registered in table.all().iter().filter(|it| !OURS_ALONE.contains(&it.full_name)) {
         let name = registered.full_name;
         // The recorded servers have no modules.
-        if matches!(registered.command.group, Group::Search | Group::Extension(_)) {
+        if matches!(registered.command.group, Group::Extension(_)) {
             assert!(syntax::arguments_of(registered.command).is_ok(), "the syntax of {name}");
             continue;
         }
@@ -196,7 +196,7 @@ fn every_command_matches_its_description_in_a_real_server() {
 
 #[test]
 fn each_command_of_redis_7_2_exists() {
-    let table = Table::new(FAMILIES);
+    let table = Table::new(&families());
     let have: BTreeSet<&str> = table.all().iter().map(|registered| registered.full_name).collect();
     let expected = descriptions(REDIS_7_2);
     let absent: BTreeSet<&str> =
@@ -206,7 +206,7 @@ fn each_command_of_redis_7_2_exists() {
 
 #[test]
 fn summaries_are_one_line_and_names_are_unique() {
-    let table = Table::new(FAMILIES);
+    let table = Table::new(&families());
     let mut names = BTreeSet::new();
     for registered in table.all() {
         let command = registered.command;

@@ -1,6 +1,6 @@
 //! Which shard owns a slot. [`SlotMap`] is the state machine of one node. It has no I/O and reads
 //! no clock. The caller hands it gossip, log entries and commands, and obeys its [`Output`]. In
-//! the server, that caller is `cluster/slot_states/`.
+//! the server, that caller is `protocol/slot_states/`.
 //!
 //! A failover changes no owner, and a move changes no primary. The owner is written in the log of
 //! the shard, beside the keys. So a primary that lacks the keys also knows that it lacks them.

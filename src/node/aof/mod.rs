@@ -79,7 +79,7 @@ pub use self::rewrite::Rewrites;
 pub use self::writer::{Increment, WriteError};
 use self::writer::{STALL_SECONDS, Start};
 use crate::config::{AppendFsync, Config};
-use crate::search::Indexes;
+use crate::module::DerivedIndexes;
 use crate::snapshot::{self, LoadOptions, Snapshots};
 
 /// The parts of the node that the append-only file uses.
@@ -88,7 +88,7 @@ pub struct Env<'a> {
     pub log: &'a mut Log,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
-    pub indexes: &'a mut Indexes,
+    pub indexes: &'a mut DerivedIndexes,
     pub snapshots: &'a mut Snapshots,
     pub cluster: Option<&'a mut Cluster>,
     pub reclaimer: &'a Reclaimer,

@@ -167,9 +167,9 @@ pub enum Awaited {
     View,
     /// A change of shared items waits for the receipts of other nodes (`dispatch/sharing/`).
     Shared,
-    /// A search waits for its next slice of time, or for the other shards
-    /// (`dispatch/searching.rs`). Only its handler or a gate ends this wait.
-    Search,
+    /// The query of a module waits for its next slice of time, or for the other shards. Only its
+    /// handler or a gate ends this wait.
+    Query,
 }
 
 /// WAIT or WAITAOF waits for these acknowledgements of a change.
@@ -408,13 +408,13 @@ impl Client {
         self.kept_command().is_some_and(|kept| kept.awaited == Awaited::View)
     }
 
-    pub fn is_searching(&self) -> bool {
-        self.kept_command().is_some_and(|kept| kept.awaited == Awaited::Search)
+    pub fn is_in_query(&self) -> bool {
+        self.kept_command().is_some_and(|kept| kept.awaited == Awaited::Query)
     }
 
-    /// The protocol that shapes the replies of searches. GLIDE speaks RESP3, but expects the arrays
+    /// The protocol that shapes the replies of queries. GLIDE speaks RESP3, but expects the arrays
     /// of Valkey's module.
-    pub fn search_protocol(&self) -> Protocol {
+    pub fn query_protocol(&self) -> Protocol {
         match self.lib_name.as_ref().is_some_and(|name| name.starts_with(b"Glide")) {
             true => Protocol::Resp2,
             false => self.reply.protocol,

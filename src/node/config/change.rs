@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::directive::Source;
 use super::setting::Message;
-use super::{Apply, Config, DIRECTIVES, Directive, Flags, Found, lookup};
+use super::{Apply, Config, Directive, Flags, Found, all_directives, lookup};
 
 /// The circumstances of a CONFIG SET. They decide which directives it may change.
 #[derive(Clone, Copy, Debug, Default)]
@@ -193,7 +193,7 @@ impl Config {
                 }
                 continue;
             }
-            let visible = DIRECTIVES.iter().filter(|d| !d.flags.contains(Flags::HIDDEN));
+            let visible = all_directives().filter(|d| !d.flags.contains(Flags::HIDDEN));
             for directive in visible {
                 let hides_alias = directive.flags.contains(Flags::HIDDEN_ALIAS);
                 let alias = if hides_alias { None } else { directive.alias };

@@ -2,7 +2,7 @@
 //! all directives is in `directives`.
 
 use super::Config;
-use super::setting::{Before, Message, Rewrite, Setting};
+use super::setting::{Before, Message, Range, Rewrite, Setting};
 
 bitflags::bitflags! {
     /// How a directive may be used.
@@ -212,9 +212,15 @@ pub struct Directive {
     pub flags: Flags,
     /// The action that a change needs.
     pub apply: Option<Apply>,
-    set: SetFn,
-    get: fn(&Config) -> Vec<u8>,
-    rewrite: fn(&Config, &Config) -> Rewrite,
+    storage: Storage,
+}
+
+/// Where a [`Config`] keeps the value of a directive.
+enum Storage {
+    /// In a typed field of its own.
+    Field { set: SetFn, get: fn(&Config) -> Vec<u8>, rewrite: fn(&Config, &Config) -> Rewrite },
+    /// In `Config::module_values`, because `Config` cannot have fields for modules.
+    Module { range: Range, default: usize },
 }
 
 impl Directive {
@@ -229,10 +235,31 @@ impl Directive {
             alias: row.alias,
             flags: row.flags,
             apply: row.apply,
-            set,
-            get,
-            rewrite,
+            storage: Storage::Field { set, get, rewrite },
         }
+    }
+
+    /// Declares a numeric directive of a module.
+    pub const fn of_module(row: Row<Range>, default: usize) -> Self {
+        Directive {
+            name: row.name,
+            alias: row.alias,
+            flags: row.flags,
+            apply: row.apply,
+            storage: Storage::Module { range: row.rule, default },
+        }
+    }
+
+    /// Returns the value of a module's directive.
+    ///
+    /// # Panics
+    ///
+    /// If the directive is built in. Such a directive is a field of [`Config`].
+    pub fn value(&self, config: &Config) -> usize {
+        let Storage::Module { default, .. } = self.storage else {
+            panic!("{} is not a directive of a module", self.name);
+        };
+        config.module_values.get(self.name).copied().unwrap_or(default)
     }
 
     /// Parses `args` and sets the field. Returns whether the value changed.
@@ -242,18 +269,32 @@ impl Directive {
         args: &[&[u8]],
         source: Source,
     ) -> Result<bool, Message> {
-        let changed = (self.set)(config, args, source)?;
+        let changed = match &self.storage {
+            Storage::Field { set, .. } => set(config, args, source)?,
+            Storage::Module { range, default } => {
+                let value = config.module_values.entry(self.name).or_insert(*default);
+                set_field(value, range, args, source)?
+            }
+        };
         Ok(changed || self.flags.contains(Flags::VOLATILE))
     }
 
     /// The value that CONFIG GET shows.
     pub fn get(&self, config: &Config) -> Vec<u8> {
-        (self.get)(config)
+        match &self.storage {
+            Storage::Field { get, .. } => get(config),
+            Storage::Module { range, .. } => self.value(config).show(range),
+        }
     }
 
     /// The lines that CONFIG REWRITE writes for the directive.
     pub fn rewrite(&self, config: &Config, default: &Config) -> Rewrite {
-        (self.rewrite)(config, default)
+        match &self.storage {
+            Storage::Field { rewrite, .. } => rewrite(config, default),
+            Storage::Module { range, .. } => {
+                self.value(config).rewrite(range, &self.value(default))
+            }
+        }
     }
 }
 

@@ -5,6 +5,8 @@
 //! An immutable directive that Redis 7.2 lacks is hidden from patterns. Tools give the reply of
 //! `CONFIG GET *` to CONFIG SET, and they skip only the immutable directives that they know.
 
+use std::collections::BTreeMap;
+
 use base::limits::{BULK_BYTES_MAX_MIN, FOUNDERS_MAX};
 use consensus::shard::Acks;
 use scripting::Version;
@@ -34,11 +36,13 @@ const LONG_MAX: i128 = i64::MAX as i128;
 const ULONG_MAX: i128 = u64::MAX as i128;
 const MIB: i128 = 1 << 20;
 
-const fn plain(lower: i128, upper: i128) -> Range {
+/// An integer from `lower` to `upper`.
+pub const fn plain(lower: i128, upper: i128) -> Range {
     Range::plain(lower, upper)
 }
 
-const fn memory(lower: i128, upper: i128) -> Range {
+/// A number of bytes from `lower` to `upper`, which may have a unit such as `mb`.
+pub const fn memory(lower: i128, upper: i128) -> Range {
     Range::memory(lower, upper)
 }
 
@@ -54,15 +58,21 @@ macro_rules! directives {
             $($(#[$doc])* pub $field: $type,)+
             /// Settings that are needed only at startup.
             pub startup: Startup,
+            /// The directives of modules that were set, by name. See [`Directive::value`].
+            pub module_values: BTreeMap<&'static str, usize>,
         }
 
         impl Default for Config {
             fn default() -> Self {
-                Config { $($field: $default,)+ startup: Startup::default() }
+                Config {
+                    $($field: $default,)+
+                    startup: Startup::default(),
+                    module_values: BTreeMap::new(),
+                }
             }
         }
 
-        /// All directives, in the order of declaration.
+        /// The built-in directives, in the order of declaration.
         pub static DIRECTIVES: &[Directive] = &[$({
             const ROW: Row<<$type as Setting>::Rule> = $row;
             Directive::new(
@@ -731,19 +741,6 @@ directives! {
     proto_max_bulk_len: usize = 512 << 20 =>
         row("proto-max-bulk-len", memory(BULK_BYTES_MAX_MIN as i128, LONG_MAX)).flags(Flags::DEBUG)
             .sharable();
-    /// The dialect of a search without the option DIALECT.
-    search_default_dialect: u32 = 1 =>
-        row("search-default-dialect", plain(1, 4)).hidden().sharable();
-    /// Milliseconds after which a search without the option TIMEOUT fails. 0 means no limit.
-    search_timeout_ms: u32 = 30_000 => row("search-timeout", plain(0, INT_MAX)).hidden().sharable();
-    /// The greatest offset and count in the LIMIT of FT.SEARCH.
-    search_max_search_results: u32 = 1_000_000 =>
-        row("search-max-search-results", plain(0, INT_MAX)).hidden().sharable();
-    /// The bytes that all running searches and cursors may keep together.
-    search_max_query_memory: usize = 512 << 20 =>
-        row("search-max-query-memory", memory(MIB, LONG_MAX)).hidden().sharable();
-    /// Microseconds that a search may take in one turn of the event loop.
-    search_slice_us: u32 = 1000 => row("search-slice-us", plain(1, 100_000)).hidden();
     /// How often the cron tasks run each second, from 1 to 500.
     hz: u32 = 10 => row("hz", plain(0, INT_MAX)).apply(Apply::Hz);
     /// Whether the cron tasks run more often when there are many clients.

@@ -43,8 +43,9 @@ pub use choices::{
     ShutdownFlags, SlotMetrics, Supervised, SyslogFacility, TlsAuthClients, TlsAuthClientsUser,
 };
 use directive::Source;
-pub use directive::{Apply, Directive, Flags};
-pub use directives::{Config, DIRECTIVES};
+pub use directive::{Apply, Directive, Flags, row};
+use directives::DIRECTIVES;
+pub use directives::{Config, memory, plain};
 pub use directory::Directory;
 pub use load::{LoadError, Note, Sources};
 pub use options::absolute_path;
@@ -67,10 +68,16 @@ pub struct Found {
     pub name: &'static str,
 }
 
+/// Returns the built-in directives, followed by those of the modules.
+pub fn all_directives() -> impl Iterator<Item = &'static Directive> {
+    let of_modules = crate::module::all().iter().flat_map(|module| module.directives);
+    DIRECTIVES.iter().chain(of_modules.copied())
+}
+
 /// The directive with this name, ignoring case.
 pub fn lookup(name: &[u8]) -> Option<Found> {
     let matches = |known: &&'static str| known.as_bytes().eq_ignore_ascii_case(name);
-    DIRECTIVES.iter().find_map(|directive| {
+    all_directives().find_map(|directive| {
         let name = Some(directive.name).filter(matches).or(directive.alias.filter(matches))?;
         Some(Found { directive, name })
     })

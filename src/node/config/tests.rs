@@ -148,13 +148,11 @@ fn one_note_names_the_directives_without_effect() {
 #[test]
 fn the_modules_of_redis_8_are_skipped_and_their_lines_stay() {
     let text = "loadmodule /usr/local/lib/redis/modules//rejson.so\nsearch-workers 4\n\
-                search-timeout 100\n\
                 loadmodule ./modules/redisearch/redisearch.so WORKERS 2\n";
     let mut config = Config::default();
     let notes = config.load_text(text.as_bytes()).unwrap();
     assert!(config.startup.load_modules.is_empty());
     assert!(notes[0].text.ends_with("no effect here: search-workers"), "{notes:?}");
-    assert_eq!(config.search_timeout_ms, 100);
     assert!(notes[1].text.ends_with("not loaded: redisearch.so, rejson.so"), "{notes:?}");
     assert!(rewrite(text.as_bytes(), &config, &[]).starts_with(text.as_bytes()));
 }

@@ -5,12 +5,12 @@ use storage::keyspace::Listeners;
 
 use super::{Actor, Core, Task};
 use crate::acl::{Context, Entry, Reason, UserId};
+use crate::clients::ClientId;
 use crate::clients::client::{Client, ClientFlags};
 use crate::clients::pubsub::{EventSource, Events, Kind};
 use crate::clients::{Clients, CloseReason, Env};
 use crate::config::TlsAuthClientsUser;
 use crate::forward::{self, Forwarding};
-use crate::search::Parked;
 
 /// Borrows only the fields of an [`Env`], so that the caller may change the other fields.
 macro_rules! clients_env {
@@ -50,7 +50,7 @@ impl Core {
         };
         step(&mut self.forwarding, &mut self.clients, &env);
         for (client, replies) in self.forwarding.take_gathered() {
-            self.queries.park(client.0, Parked::Gathered(replies));
+            self.gathered.add(client, replies);
         }
         for event in self.forwarding.take_events() {
             self.with_clients(|clients, env| clients.publish_fed(env, Encoded(&event)));
@@ -134,6 +134,23 @@ impl Core {
         self.with_clients(|clients, env| {
             clients.enforce_maxmemory_clients(env, maxmemory, running)
         });
+    }
+
+    /// Drops the state of a paused query whose command will not run again.
+    pub fn forget_query(&mut self, client: ClientId) {
+        self.gathered.take(client);
+        for index in self.indexes.iter_mut() {
+            index.forget_client(client);
+        }
+    }
+
+    /// Brings the derived indexes up to date with all definitions and changes so far. A handler
+    /// that reads or defines an index begins with this.
+    pub fn update_indexes(&mut self, running: Option<&mut Client>) {
+        crate::module::follow_shared_items(self);
+        let has_indexes = !self.indexes.is_empty();
+        self.keyspace.set_listening(storage::keyspace::Listeners::INDEXES, has_indexes);
+        self.announce_changes(running);
     }
 
     /// Gives the journal to the indexes, and sends invalidation messages and keyspace events.

@@ -1,4 +1,4 @@
-//! How far a node is from its end. `server/shutdown.rs` moves the node through these states.
+//! How far a node is from its end. `event_loop/shutdown.rs` moves the node through these states.
 
 /// The options of SHUTDOWN.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -55,7 +55,8 @@ impl Core {
                 let changes = self.log_surplus_bytes() + self.aof.buffered_bytes();
                 (self.snapshots.progress().map_or(0, |it| it.copies_bytes) + changes) as usize
                     + self.migration.slots.unsent_bytes(&self.clients)
-                    + self.queries.heap_bytes()
+                    + self.gathered.heap_bytes()
+                    + self.indexes.iter().map(|index| index.query_bytes()).sum::<usize>()
             }
             MaxMemory::Share(_) => 0,
         };

@@ -49,9 +49,10 @@ use crate::durability::{Durability, Voucher};
 use crate::forward::Forwarding;
 use crate::memory::Memory;
 use crate::migration::Migration;
+use crate::module::DerivedIndexes;
+use crate::module::scatter_gather::Gathered;
 use crate::observe::Stats;
 use crate::replication::Replication;
-use crate::search::{Indexes, Queries};
 use crate::snapshot::Snapshots;
 
 /// The state of one node.
@@ -65,7 +66,7 @@ pub struct Core {
     // ---- data and its files
     pub keyspace: Keyspace,
     pub scripts: Scripts,
-    pub indexes: Indexes,
+    pub indexes: DerivedIndexes,
     pub snapshots: Snapshots,
     pub aof: Aof,
     pub durability: Durability,
@@ -78,8 +79,8 @@ pub struct Core {
 
     // ---- clients
     pub clients: Clients,
-    /// The searches that take several turns, and the cursors.
-    pub queries: Queries,
+    /// The replies of the other shards to scatter-gather commands.
+    pub gathered: Gathered,
 
     // ---- other nodes
     pub replication: Replication,
@@ -180,8 +181,8 @@ impl Core {
             running: unit::RunningRequest::default(),
             laps: LapClock::default(),
             scripts,
-            indexes: Indexes::default(),
-            queries: Queries::default(),
+            indexes: DerivedIndexes::default(),
+            gathered: Gathered::default(),
             connector: Connector::default(),
             certificates: Certificates::default(),
             migration: Migration::default(),

@@ -108,7 +108,7 @@ impl Context<'_> {
         self.keep(self.args.to_owned(), deadline, awaited);
     }
 
-    pub(super) fn keep(&mut self, args: OwnedArgs, deadline: Deadline, awaited: Awaited) {
+    pub fn keep(&mut self, args: OwnedArgs, deadline: Deadline, awaited: Awaited) {
         let kept = KeptCommand {
             command: self.command_id,
             args,
@@ -136,7 +136,7 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
     for id in core.replication.take_ack_waiters() {
         let Some(kept) = core.clients.by_id(id).and_then(Client::kept_command) else { continue };
         let is_over = match kept.awaited {
-            Awaited::Keys | Awaited::Search => continue,
+            Awaited::Keys | Awaited::Query => continue,
             Awaited::Acks(acks)
                 if acks.on_disk == Some(true) && core.aof.status() == Status::Off =>
             {
@@ -194,7 +194,7 @@ fn has_slot_state(core: &mut Core, id: ClientId) -> bool {
 }
 
 /// Runs the command of a client again. Returns false if the client has not waited.
-pub(super) fn wake(core: &mut Core, table: &'static Table, id: ClientId) -> bool {
+pub fn wake(core: &mut Core, table: &'static Table, id: ClientId) -> bool {
     let Some(mut client) = core.clients.take_by_id(id) else { return false };
     // A client that will be closed is skipped, so that no element is lost.
     if !client.is(ClientFlags::CLOSE_ASAP)
@@ -272,7 +272,7 @@ fn run_again(core: &mut Core, client: &mut Client, table: &'static Table, kept: 
             return;
         }
         Err(error) => {
-            core.queries.forget(client.id.0);
+            core.forget_query(client.id);
             let refused = Refused { entry, args, error: &error, has_waited: true };
             execute::pass_on_or_refuse(core, client, table, refused);
             execute::end_request(client, Some(entry));
@@ -358,7 +358,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
         (End::Replies, Awaited::Settled(slot, _)) => Some(Error::err(AdminError::Unsettled(slot))),
         (End::Replies, Awaited::Migrate(_)) => Some(Error::Custom(NOT_LEAVING.into())),
         (End::Replies, Awaited::View) => Some(Error::err("Not all nodes have reported in time")),
-        (End::Done, _) | (End::Replies, Awaited::Keys | Awaited::Acks(_) | Awaited::Search) => None,
+        (End::Done, _) | (End::Replies, Awaited::Keys | Awaited::Acks(_) | Awaited::Query) => None,
     };
     match (&error, end, kept.awaited) {
         (Some(error), ..) => execute::reply_error(core, client, error),
@@ -383,7 +383,7 @@ fn end_wait(core: &mut Core, client: &mut Client, table: &'static Table, end: En
 /// whether the client waited for keys or acknowledgements.
 pub fn unblock(core: &mut Core, table: &'static Table, id: ClientId, end: End<'_>) -> bool {
     let Some(mut client) = core.clients.take_by_id(id) else { return false };
-    let waited = !client.is_searching() && end_wait(core, &mut client, table, end);
+    let waited = !client.is_in_query() && end_wait(core, &mut client, table, end);
     if waited {
         put_back(core, client);
     } else {

@@ -4,11 +4,11 @@
 
 use base::resp::{Args, Error};
 use bitflags::bitflags;
-use storage::value::extension::kinds;
 
 use super::context::Context;
 use super::keyspec::{self, KeyRange, KeyRef, KeySpec};
 use super::one_server::Policy;
+use crate::module;
 
 /// Runs a command. A handler parses all arguments before it changes data or replies. So if it
 /// returns an error, this error is the whole reply.
@@ -156,8 +156,6 @@ bitflags! {
         const CONNECTION = 1 << 18;
         const TRANSACTION = 1 << 19;
         const SCRIPTING = 1 << 20;
-        /// Implied by the group. The higher bits belong to the groups of the further types.
-        const SEARCH = 1 << 21;
     }
 }
 
@@ -191,7 +189,7 @@ impl Flags {
     }
 }
 
-/// The categories that do not depend on the list of further types.
+/// The categories that do not come from modules.
 const CATEGORIES: &[(Categories, &str)] = &[
     (Categories::KEYSPACE, "keyspace"),
     (Categories::READ, "read"),
@@ -214,18 +212,17 @@ const CATEGORIES: &[(Categories, &str)] = &[
     (Categories::CONNECTION, "connection"),
     (Categories::TRANSACTION, "transaction"),
     (Categories::SCRIPTING, "scripting"),
-    (Categories::SEARCH, "search"),
 ];
 
 impl Categories {
     /// Every category with its name, in the order of ACL CAT.
     pub fn named() -> impl Iterator<Item = (Categories, &'static str)> + Clone {
-        CATEGORIES.iter().copied().chain(Categories::of_types())
+        CATEGORIES.iter().copied().chain(Categories::of_modules())
     }
 
-    fn of_types() -> impl Iterator<Item = (Categories, &'static str)> + Clone {
+    fn of_modules() -> impl Iterator<Item = (Categories, &'static str)> + Clone {
         let bits = (CATEGORIES.len()..).map(|bit| Categories::from_bits_retain(1 << bit));
-        bits.zip(kinds().map(|kind| kind.module.group))
+        bits.zip(module::all().iter().flat_map(|module| module.groups.iter().copied()))
     }
 
     /// Returns the names of the categories, without the `@`.
@@ -262,8 +259,7 @@ pub enum Group {
     Stream,
     Bitmap,
     Sentinel,
-    Search,
-    /// The commands of a further type, with the `group` of its module.
+    /// The commands of a module, with one of the module's `groups`.
     Extension(&'static str),
 }
 
@@ -287,7 +283,6 @@ impl Group {
             Group::Stream => "stream",
             Group::Bitmap => "bitmap",
             Group::Sentinel => "sentinel",
-            Group::Search => "search",
             Group::Extension(name) => name,
         }
     }
@@ -528,12 +523,9 @@ impl Command {
     /// `setImplicitACLCategories`).
     pub fn acl_categories(&self) -> Categories {
         let mut all = self.declared_categories;
-        match self.group {
-            Group::Search => all |= Categories::SEARCH,
-            Group::Extension(name) => {
-                all.extend(Categories::of_types().find(|it| it.1 == name).map(|it| it.0))
-            }
-            _ => {}
+        if let Group::Extension(group) = self.group {
+            let category = Categories::of_modules().find(|(_, name)| *name == group);
+            all.extend(category.map(|(bit, _)| bit));
         }
         if self.flags.contains(Flags::READONLY) && !all.contains(Categories::SCRIPTING) {
             all |= Categories::READ;

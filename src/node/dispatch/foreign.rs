@@ -6,6 +6,7 @@ use storage::rdb::Unsupported;
 
 use super::Context;
 use crate::core::Core;
+use crate::module;
 
 /// The commands that change only keys of an unsupported type, and the name of that type. A name
 /// that ends with a dot stands for all commands of a module. Other modules are missing on purpose,
@@ -40,8 +41,14 @@ pub fn skips(core: &mut Core, db: usize, args: Args<'_>) -> Result<bool, Unsuppo
             log::warn!("Skipped {name} {index}. Indexes of Redis must be created again.");
             return Ok(true);
         }
-        None if name.starts_with(b"FT.") => Unsupported::ModuleData("search".into()),
-        None => return Ok(false),
+        None => match module::omitted().iter().find(|module| module.has_command(&name)) {
+            Some(module) => match module.type_name {
+                Some(type_name) => Unsupported::key(db as u64, first, type_name),
+                None => Unsupported::ModuleData(module.feature.into()),
+            },
+            None if name.starts_with(b"FT.") => Unsupported::ModuleData("search".into()),
+            None => return Ok(false),
+        },
     };
     core.snapshots.skipped().skip(found, &core.config).map(|()| true)
 }

@@ -16,7 +16,7 @@ use super::context::CallEnv;
 use super::execute::Request;
 use super::one_server::{check_scope, is_forwarded};
 use super::registry::{Registered, Table};
-use super::{due_keys, group, keyspec, rights, saving, scripts, searching};
+use super::{due_keys, group, keyspec, rights, saving, scripts};
 use crate::clients::Client;
 use crate::clients::client::ClientFlags;
 use crate::clients::pause::PauseMode;
@@ -106,7 +106,7 @@ pub fn admit(
         return Ok(Admission::Postpone);
     }
     if core.aof.is_behind() && may_replicate(core, client, entry, args)
-        || core.indexes.is_behind() && searching::must_wait(core, client, request)
+        || core.indexes.is_behind() && crate::module::write_must_wait(core, client, request)
     {
         return Ok(Admission::Postpone);
     }

@@ -52,8 +52,10 @@ pub(super) fn record(
     }
     if let Some(usage) = core.stats.slot_usage.as_mut().filter(|usage| usage.wants_samples()) {
         let written = if entry.command.flags.contains(Flags::DENYOOM) { first_key() } else { None };
-        let indexes = written.iter().flat_map(|(_, key)| core.indexes.of_key(client.db, key));
-        usage.add_sample(first_key(), indexes.map(|index| index.commands_per_write()).sum());
+        let indexing_cost = written.map_or(0, |(_, key)| {
+            core.indexes.iter().map(|index| index.cost_of_write(client.db, key)).sum()
+        });
+        usage.add_sample(first_key(), indexing_cost);
     }
     // The declared keys of a script get the cost of the whole script.
     if core.stats.hot_keys.as_deref().is_some_and(HotKeys::is_running)

@@ -27,7 +27,6 @@ pub mod registry;
 pub mod rights;
 mod saving;
 pub mod scripts;
-pub mod searching;
 pub mod sharing;
 pub mod syntax;
 pub mod transaction;

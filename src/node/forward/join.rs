@@ -38,7 +38,7 @@ pub enum Join {
     Scan(Box<Scan>),
     /// A split transaction: for each command, the number of its parts and their join.
     Array(Vec<(usize, Join)>),
-    /// A search: its handler waits at the entry, and gets the replies.
+    /// A query: its handler waits at the entry, and gets the replies.
     Gather,
 }
 

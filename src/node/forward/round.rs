@@ -127,8 +127,8 @@ pub struct Round {
     pub requests: Vec<u8>,
     /// The scripts that the requests name by their hashes.
     pub scripts: BTreeSet<Name>,
-    /// A search needs all slots, and its replies follow [`Client::search_protocol`].
-    pub is_search: bool,
+    /// A query needs all slots, and its replies follow [`Client::query_protocol`].
+    pub is_query: bool,
     /// The replies of a [`Join::Gather`] that has ended.
     pub(super) gathered: Option<Vec<Vec<u8>>>,
     sends_scripts: bool,
@@ -252,7 +252,7 @@ impl Round {
         let slots = |node| cluster.slots().owned_by(node).filter(|slots| !slots.is_empty());
         let owners = cluster.nodes().iter().filter_map(|(node, _)| Some((node, slots(node)?)));
         let owners: Vec<_> = owners.collect();
-        let needs_all = self.is_search || cluster.settings.require_full_coverage;
+        let needs_all = self.is_query || cluster.settings.require_full_coverage;
         let lacks_slots = needs_all && cluster.slots().assigned() < SLOTS;
         if lacks_slots || owners.is_empty() || !owners.iter().all(|it| is_reachable(cluster, it.0))
         {
@@ -311,7 +311,7 @@ impl Round {
         Header {
             user: client.user_name(env.acl),
             db: client.db,
-            protocol: if self.is_search { client.search_protocol() } else { client.reply.protocol },
+            protocol: if self.is_query { client.query_protocol() } else { client.reply.protocol },
             address: &client.peer,
             options,
             slots: if let Target::Owner(_, digest) = first { Some(digest) } else { None },

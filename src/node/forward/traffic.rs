@@ -112,8 +112,8 @@ impl Forwarding {
         let Some(session) = self.sessions.get(ticket) else { return };
         let client = client_of(clients, ticket);
         client.forwarded_bytes = session.round.heap_bytes();
-        // The command of a search has its own wait.
-        if !client.is_searching() {
+        // The command of a query has its own wait.
+        if !client.is_in_query() {
             if client.reply.output.pending() > UNREAD_BYTES_MAX {
                 self.draining.insert(ticket.token, ticket);
                 self.served.push(ticket.token);

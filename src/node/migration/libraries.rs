@@ -1,5 +1,5 @@
-//! Gives a new shard the function libraries of another shard (`cluster/libraries.rs`), and
-//! gives each shard those of the shared items (`cluster/shared/`).
+//! Gives a new shard the function libraries of another shard (`protocol/libraries.rs`), and
+//! gives each shard those of the shared items (`cluster/protocol/shared/`).
 
 use std::collections::BTreeMap;
 

@@ -20,6 +20,7 @@ pub mod fields;
 pub mod hot_keys;
 pub mod latency;
 pub mod rates;
+pub mod sheet;
 pub mod slot_stats;
 pub mod slot_usage;
 pub mod stats;

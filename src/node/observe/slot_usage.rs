@@ -11,7 +11,7 @@ use base::slots::{Slot, all_slots};
 use cluster::planner::SlotUse;
 use storage::keyspace::Keyspace;
 
-use crate::search::Indexes;
+use crate::module::DerivedIndexes;
 
 /// The length of a slice in microseconds, if nobody waits and if somebody does.
 const SLICE_US: (u64, u64) = (1000, 5000);
@@ -114,7 +114,13 @@ impl SlotUsage {
     }
 
     /// Call this in each cron run.
-    pub fn step(&mut self, keyspace: &Keyspace, indexes: &Indexes, commands: u64, now_ms: u64) {
+    pub fn step(
+        &mut self,
+        keyspace: &Keyspace,
+        indexes: &DerivedIndexes,
+        commands: u64,
+        now_ms: u64,
+    ) {
         let all = commands.saturating_sub(std::mem::replace(&mut self.commands, commands));
         let weight = (all / self.samples.len().max(1) as u64).max(1);
         for (slot, key, indexing) in self.samples.drain(..).flatten() {
@@ -139,7 +145,7 @@ impl SlotUsage {
     fn walk(
         &mut self,
         keyspace: &Keyspace,
-        indexes: &Indexes,
+        indexes: &DerivedIndexes,
         mut at: Position,
     ) -> Option<Position> {
         let (db, slot) = (at.db, Slot(at.slot));
@@ -149,7 +155,7 @@ impl SlotUsage {
         let count = KEYS_PER_CHECK.min(wanted.saturating_sub(at.visits) as usize);
         let sum = &mut self.sums[usize::from(at.slot)];
         let next = keyspace.scan_slots(db, (slot, at.cursor), slot, count, |record| {
-            let indexed = indexes.of_key(db, record.key()).map(|it| it.bytes_for(record.key()));
+            let indexed = indexes.iter().map(|index| index.bytes_of_key(db, record.key()));
             let bytes = (record.total_bytes() + indexed.sum::<usize>()) as u64;
             (sum.keys, sum.bytes, at.visits) = (sum.keys + 1, sum.bytes + bytes, at.visits + 1);
             sum.biggest_bytes = sum.biggest_bytes.max(bytes);
@@ -246,7 +252,7 @@ mod tests {
         }
         let mut usage = SlotUsage { visits_max: 400, ..SlotUsage::begin(0, 0) };
         while !usage.is_complete() {
-            usage.step(&keyspace, &Indexes::default(), 0, SAMPLING_MS);
+            usage.step(&keyspace, &DerivedIndexes::default(), 0, SAMPLING_MS);
         }
         assert!(usage.total(|sum| sum.keys) < 500);
         let exact =

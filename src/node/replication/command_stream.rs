@@ -1,6 +1,6 @@
 //! The commands that a primary sends after the synchronization. The server runs them
-//! (`server/primary_link.rs`), and their bytes then go to the log. A command that fails ends the
-//! link before its bytes reach the log. So the replica never acknowledges that command.
+//! (`event_loop/primary_link.rs`), and their bytes then go to the log. A command that fails ends
+//! the link before its bytes reach the log. So the replica never acknowledges that command.
 
 use base::resp::request::{Batch, Limits, Parser, Progress, Sender};
 use base::resp::{ProtocolError, write_command};

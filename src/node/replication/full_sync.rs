@@ -17,7 +17,7 @@ use super::receive_snapshot::{Buffer, FileWriter, Frame, Framing, Received};
 use super::send_snapshot::keeps_sync_files;
 use super::{Action, DataState, Env, Replication};
 use crate::config::ReplDisklessLoad;
-use crate::search::Indexes;
+use crate::module::DerivedIndexes;
 use crate::snapshot::{LoadError, LoadOptions, Loaded, Loader, Survey, announced_keys};
 
 pub(super) struct FullSync {
@@ -52,14 +52,14 @@ enum Step {
 struct DataSet {
     databases: Databases,
     scripts: Scripts,
-    indexes: Indexes,
+    indexes: DerivedIndexes,
 }
 
 impl DataSet {
     fn exchange(&mut self, env: &mut Env<'_>) {
         env.keyspace.exchange(&mut self.databases);
         std::mem::swap(env.scripts, &mut self.scripts);
-        std::mem::swap(env.indexes, &mut self.indexes);
+        env.indexes.exchange(&mut self.indexes);
     }
 }
 
@@ -327,7 +327,7 @@ impl Replication {
                 Box::new(DataSet {
                     databases: env.keyspace.new_databases(),
                     scripts: Scripts::new(env.scripts.version()),
-                    indexes: Indexes::default(),
+                    indexes: DerivedIndexes::default(),
                 })
             });
             sync.step = Step::Loads { loader, new_data };

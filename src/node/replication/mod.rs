@@ -83,8 +83,8 @@ use self::spool::Spools;
 use crate::clients::ClientId;
 use crate::clients::pause::Pause;
 use crate::config::{Config, ReplicaOf};
+use crate::module::DerivedIndexes;
 use crate::observe::stats::Stats;
-use crate::search::Indexes;
 use crate::snapshot::{self, Origin, Snapshots};
 
 /// The parts of the node that replication uses.
@@ -94,7 +94,7 @@ pub struct Env<'a> {
     pub log: &'a mut Log,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
-    pub indexes: &'a mut Indexes,
+    pub indexes: &'a mut DerivedIndexes,
     pub snapshots: &'a mut Snapshots,
     pub cluster: Option<&'a mut Cluster>,
     pub stats: &'a mut Stats,

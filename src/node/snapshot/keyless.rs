@@ -6,7 +6,16 @@ use storage::rdb::reader::Item;
 use storage::rdb::writer::Extras;
 
 use super::{Contents, Env, LoadError};
-use crate::search::{Indexes, saving};
+use crate::module::DerivedIndexes;
+
+/// What the node that loads a snapshot can take.
+#[derive(Clone, Copy)]
+pub(super) struct LoadTarget {
+    /// Whether an item may replace an existing one with the same name.
+    pub replaces: bool,
+    /// The number of databases.
+    pub databases: usize,
+}
 
 pub(super) trait Keyless {
     fn is_empty(&self) -> bool;
@@ -15,7 +24,7 @@ pub(super) trait Keyless {
     fn save(&self, contents: Contents, extras: &mut Extras);
 
     /// Takes an item of a snapshot, or ignores an item of other data.
-    fn load(&mut self, item: &Item<'_>, replaces: bool) -> Result<(), LoadError>;
+    fn load(&mut self, item: &Item<'_>, target: LoadTarget) -> Result<(), LoadError>;
 
     fn clear(&mut self);
 }
@@ -49,9 +58,9 @@ impl Keyless for Scripts {
         }
     }
 
-    fn load(&mut self, item: &Item<'_>, replaces: bool) -> Result<(), LoadError> {
+    fn load(&mut self, item: &Item<'_>, target: LoadTarget) -> Result<(), LoadError> {
         let Item::Function(text) = item else { return Ok(()) };
-        self.load_library(text, replaces).map_err(LoadError::Function)
+        self.load_library(text, target.replaces).map_err(LoadError::Function)
     }
 
     fn clear(&mut self) {
@@ -59,24 +68,34 @@ impl Keyless for Scripts {
     }
 }
 
-/// The definitions of indexes, and their graphs.
-impl Keyless for Indexes {
+/// The definitions of indexes, and what the modules save of their contents.
+impl Keyless for DerivedIndexes {
     fn is_empty(&self) -> bool {
-        self.catalog().is_empty()
+        DerivedIndexes::is_empty(self)
     }
 
     fn save(&self, contents: Contents, extras: &mut Extras) {
         if contents.keys {
-            saving::save(self, extras);
+            for index in self.iter() {
+                index.save(extras);
+            }
         }
     }
 
-    fn load(&mut self, item: &Item<'_>, _: bool) -> Result<(), LoadError> {
+    fn load(&mut self, item: &Item<'_>, target: LoadTarget) -> Result<(), LoadError> {
         let Item::Aux { name, value } = item else { return Ok(()) };
-        saving::load(self, name, value).map_err(|error| LoadError::Index(error.to_string()))
+
+        for index in self.iter_mut() {
+            let loaded = index.load(name, value);
+            let last_db = loaded.map_err(|error| LoadError::Index(error.to_string()))?;
+            if last_db.is_some_and(|db| db >= target.databases) {
+                return Err(LoadError::Database { databases: target.databases });
+            }
+        }
+        Ok(())
     }
 
     fn clear(&mut self) {
-        self.replace(Indexes::default());
+        self.replace(DerivedIndexes::default());
     }
 }

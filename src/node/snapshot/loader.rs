@@ -293,6 +293,9 @@ impl<R: Read> Loader<R> {
             Ok(Item::Database(db)) => self.db = check_db(db, self.sharding, env.keyspace)?,
             Ok(Item::Aux { name, value }) => {
                 self.sharding = sharding_in(name, value).unwrap_or(self.sharding);
+                if let Some(omitted) = crate::module::omitted_owner_of_field(name) {
+                    skip(Unsupported::ModuleData(omitted.feature.into()), figures, env)?;
+                }
                 let number = || parse_i64(value).and_then(|number| u64::try_from(number).ok());
                 match name {
                     b"repl-id" => self.origin_id = ReplicationId::parse(value),
@@ -340,12 +343,8 @@ impl<R: Read> Loader<R> {
 }
 
 fn load_keyless(item: &Item<'_>, replaces: bool, env: &mut Env<'_>) -> Result<(), LoadError> {
-    env.keyless().into_iter().try_for_each(|data| data.load(item, replaces))?;
-    let databases = env.keyspace.databases();
-    match env.indexes.catalog().last_db() {
-        Some(db) if db >= databases => Err(LoadError::Database { databases }),
-        _ => Ok(()),
-    }
+    let target = super::keyless::LoadTarget { replaces, databases: env.keyspace.databases() };
+    env.keyless().into_iter().try_for_each(|data| data.load(item, target))
 }
 
 fn skip(found: Unsupported, figures: &mut Figures, env: &Env<'_>) -> Result<(), LoadError> {

@@ -65,7 +65,7 @@ pub use self::skipped::Skipped;
 pub use self::survey::Survey;
 use self::writer::{Extent, Job};
 use crate::config::{Config, RdbFamily, SavePoint};
-use crate::search::Indexes;
+use crate::module::DerivedIndexes;
 
 /// The delay between a failed snapshot and the next automatic one (Redis:
 /// CONFIG_BGSAVE_RETRY_DELAY).
@@ -78,7 +78,7 @@ pub struct Env<'a> {
     pub config: &'a Config,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
-    pub indexes: &'a mut Indexes,
+    pub indexes: &'a mut DerivedIndexes,
     /// The cluster, and the offset at which the log ends.
     pub cluster: Option<(&'a Cluster, u64)>,
     pub now: Now,
@@ -640,7 +640,7 @@ mod tests {
         pub config: Config,
         pub keyspace: Keyspace,
         pub scripts: Scripts,
-        pub indexes: Indexes,
+        pub indexes: DerivedIndexes,
         pub now: Now,
         dir: tempfile::TempDir,
     }
@@ -654,7 +654,7 @@ mod tests {
                 snapshots: Snapshots::new(Now::at(now_ms * 1000)),
                 config: config.dir(dir.path()).unwrap(),
                 keyspace,
-                indexes: Indexes::default(),
+                indexes: DerivedIndexes::default(),
                 scripts: Scripts::new(Version([7, 2, 6])),
                 now: Now::at(now_ms * 1000),
                 dir,

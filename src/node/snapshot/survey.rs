@@ -14,6 +14,7 @@ use super::loader::check_db;
 use super::{LoadError, LoadOptions};
 use crate::config::Config;
 use crate::config::version::VERSION;
+use crate::module;
 
 /// The number of items that are read between two readings of the clock.
 const ITEMS_PER_CHECK: usize = 16;
@@ -59,11 +60,17 @@ impl<R: Read> Survey<R> {
     fn read_item(&mut self, keyspace: &Keyspace) -> Result<bool, LoadError> {
         let found = match self.reader.next_item() {
             Ok(Item::End(_)) => return Ok(true),
-            // The same version of this program writes only what it can read.
-            Ok(Item::Aux { name, value }) => {
-                self.sharding = sharding_in(name, value).unwrap_or(self.sharding);
-                return Ok(name == OWN_VERSION_FIELD.as_bytes() && value == VERSION.as_bytes());
-            }
+            Ok(Item::Aux { name, value }) => match module::omitted_owner_of_field(name) {
+                Some(omitted) => Unsupported::ModuleData(omitted.feature.into()),
+                None => {
+                    self.sharding = sharding_in(name, value).unwrap_or(self.sharding);
+
+                    // A build with all modules can read whatever the same version has written.
+                    let is_same_version =
+                        name == OWN_VERSION_FIELD.as_bytes() && value == VERSION.as_bytes();
+                    return Ok(is_same_version && module::omitted().is_empty());
+                }
+            },
             Ok(Item::Database(db)) => {
                 self.db = check_db(db, self.sharding, keyspace)? as u64;
                 return Ok(false);

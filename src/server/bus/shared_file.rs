@@ -1,5 +1,5 @@
-//! The file of the shared items (`cluster/shared/`). It lies beside nodes.conf, whose lock covers
-//! it. Only its owner can read it, because it has the hashes of passwords.
+//! The file of the shared items (`cluster/protocol/shared/`). It lies beside nodes.conf, whose lock
+//! covers it. Only its owner can read it, because it has the hashes of passwords.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};

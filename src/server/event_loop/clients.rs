@@ -263,7 +263,7 @@ impl EventLoop {
         }
         if let Some(client) = client {
             core.forwarding.forget(&client);
-            core.queries.forget(client.id.0);
+            core.forget_query(client.id);
             core.replication.forget_client(client.id, core.now.ms());
             if client.is(ClientFlags::PRIMARY) {
                 self.replicate(core, |it, env| it.on_primary_closed(client.id, env));

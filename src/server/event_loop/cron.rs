@@ -152,7 +152,9 @@ impl EventLoop {
         self.clients_cron(core);
         core.expire_cycle();
         core.expire_idempotent_ids();
-        core.queries.expire_cursors(&core.indexes, core.now.ms());
+        for index in core.indexes.iter_mut() {
+            index.cron(core.now.ms());
+        }
         core.limit_tracking(None);
         core.clients.free_retired_tracking();
         core.scripts.note_figures();
@@ -251,7 +253,7 @@ impl EventLoop {
 
 /// Whether a peer has closed its side long ago, while its requests wait for a node or a search.
 fn has_given_up(client: &Client, connection: &Connection, now_ms: u64) -> bool {
-    (matches!(client.blocked, Some(Blocked::Forwarded)) || client.is_searching())
+    (matches!(client.blocked, Some(Blocked::Forwarded)) || client.is_in_query())
         && connection.socket.is_peer_closed()
         && client.is_idle(now_ms)
 }

@@ -135,7 +135,7 @@ impl EventLoop {
 
     fn unblock_all(&mut self, core: &mut Core) {
         let waiting =
-            core.clients.in_order(None).filter(|it| !(it.awaits_view() || it.is_searching()));
+            core.clients.in_order(None).filter(|it| !(it.awaits_view() || it.is_in_query()));
         let waiting = waiting.filter(|client| matches!(client.blocked, Some(Blocked::Waits(_))));
         let error = Error::Custom(
             "UNBLOCKED force unblock from blocking operation, instance state changed (master -> \

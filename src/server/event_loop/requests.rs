@@ -113,7 +113,7 @@ impl EventLoop {
             match client.blocked {
                 _ if !connection.socket.is_peer_closed() => {}
                 None | Some(Blocked::Forwarded) => core.forwarding.on_peer_closed(client),
-                Some(_) if client.is_searching() => {}
+                Some(_) if client.is_in_query() => {}
                 Some(_) => self.close(core, token),
             }
             return;

@@ -1,5 +1,5 @@
 //! The end of a node: SHUTDOWN and signals. A primary first waits until its replicas have all
-//! changes, or until one of them has taken over its slots (`cluster/role/handover.rs`). Then the
+//! changes, or until one of them has taken over its slots (`protocol/role/handover.rs`). Then the
 //! last snapshot is saved. A shutdown never saves half of a busy script: it waits for the script if
 //! it must save the keys. Otherwise the node ends without the script's changes. [`Lifecycle`] has
 //! the states.

@@ -203,7 +203,9 @@ fn load_again(core: &mut Core, how: Reload) -> io::Result<()> {
         core.with_snapshots(|_, data| data.clear(Free::Now));
     }
     // The journal does not list the keys of a file.
-    core.indexes.scan_again();
+    for index in core.indexes.iter_mut() {
+        index.restart_backfill();
+    }
     let options = LoadOptions { replaces: how.merge, ..core.load_options() };
     let slice = core.with_snapshots(|snapshots, env| snapshots.reload(options, env))?;
     on_file_slice(core, slice);

@@ -16,8 +16,9 @@ use base::io::net::{Event, Source};
 use base::resp::Output;
 use node::clients::Client;
 use node::core::{Core, Lifecycle, Now};
-use node::dispatch::{self, blocked, searching, sharing};
+use node::dispatch::{self, blocked, sharing};
 use node::forward::Forwarding;
+use node::module;
 use scripting::Kill;
 
 use super::durability::refuse_unconfirmed;
@@ -72,7 +73,7 @@ impl EventLoop {
         self.unless_busy(core, |_, core| core.trim_slots());
         // These steps may change keys, wake commands and write replies.
         self.unless_busy(core, Self::answer_blocked);
-        self.unless_busy(core, Self::poll_search);
+        self.unless_busy(core, Self::poll_modules);
         self.unless_busy(core, Self::poll_readiness);
         self.unless_busy(core, Self::poll_snapshot);
         self.unless_busy(core, |_, core| core.expire_between_turns());
@@ -147,7 +148,7 @@ impl EventLoop {
         // Timeouts of blocked clients do not wake the loop. An idle node replies to these clients
         // in the next cron run, as in Redis. Libraries such as BullMQ rely on that.
         let timeout = if idle { self.cron.until_next(self.bus.is_some()) } else { Duration::ZERO };
-        let timeout = timeout.min(searching::wait(core));
+        let timeout = timeout.min(module::sleep_limit(core));
         timeout.min(self.http.wait()).min(core.memory.defrag().wait()).min(shutdown::wait(core))
     }
 
@@ -249,8 +250,8 @@ impl EventLoop {
         }
     }
 
-    fn poll_search(&mut self, core: &mut Core) {
-        if searching::poll(core, self.table) {
+    fn poll_modules(&mut self, core: &mut Core) {
+        if module::poll(core, self.table) {
             self.resume_postponed(core);
         }
     }

@@ -15,13 +15,14 @@ use super::response::Response;
 
 /// The response to `/readyz`: a line for each check.
 pub fn readiness(core: &Core) -> Response {
+    let is_backfilling = core.indexes.iter().any(|index| index.is_backfilling());
     let checks = [
         Some(("data", data(core))),
         core.replication.health().map(|result| ("replication", result)),
         cluster(core).map(|result| ("cluster", result)),
         shard(core).map(|result| ("shard", result)),
         missing_part(core).map(|words| ("copies", Err(words.into()))),
-        core.indexes.is_scanning().then(|| ("indexes", Err("searches wait for a scan".into()))),
+        is_backfilling.then(|| ("indexes", Err("searches wait for a scan".into()))),
         lacks_items(core).then(|| ("shared", Err("other nodes may have newer items".into()))),
         core.scripts.busy().map(|_| ("script", Err("a busy script blocks all commands".into()))),
         disk_trouble(core).map(|words| ("disk", Err(words.into()))),

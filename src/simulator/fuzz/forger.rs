@@ -7,7 +7,7 @@ use cluster::samples::{GREATEST, IP, expanded};
 use cluster::wire::{Body, Extension, Gossip, Header, Heartbeat, MessageFlags};
 use cluster::{Address, Epoch, Founder, NodeFlags, NodeId, Obstacle, ShardId, SlotSet};
 
-/// The messages of autopilots, written like those of `cluster/samples.rs`. `$` is a nonce.
+/// The messages of autopilots, written like those of `protocol/samples.rs`. `$` is a nonce.
 pub const AUTOPILOT: &[&str] = &[
     r#"{"report":{"nonce":$,"switches":{"pause":0,"balance":#},"report":{"is_leaving":false,
         "is_ready":true,"is_busy":false,"has_data":true,"position":[#,#],"auto_balance":true,

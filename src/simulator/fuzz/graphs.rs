@@ -4,9 +4,9 @@ use std::sync::{LazyLock, Mutex};
 
 use base::io::worker::block_until;
 use base::resp::{Cursor, OwnedArgs};
-use node::search::DocId;
-use node::search::vectors::{Linker, Probe, Spec, VectorIndex, Walk, checksum_seed, fingerprint};
-use node::search::work::Allowance;
+use search::DocId;
+use search::vectors::{Linker, Probe, Spec, VectorIndex, Walk, checksum_seed, fingerprint};
+use search::work::Allowance;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Seeds;

@@ -23,6 +23,8 @@ mod types;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use redis_rust::testing::register_modules;
+
 type Seeds = Vec<Vec<u8>>;
 
 /// A function for the fuzzer, with the inputs to start from.
@@ -37,6 +39,7 @@ pub struct Target {
 impl Target {
     /// Valid inputs, and former findings.
     pub fn seeds(&self) -> Seeds {
+        register_modules();
         let kept = format!("fuzz/{}", self.name);
         [(self.seeds)(), if data(&kept).exists() { files(&kept) } else { Vec::new() }].concat()
     }
@@ -45,8 +48,14 @@ impl Target {
 macro_rules! targets {
     ($($file:ident::$name:ident from $seeds:path,)*) => {
         /// All targets.
-        pub const TARGETS: &[Target] =
-            &[$(Target { name: stringify!($name), run: $file::$name, seeds: $seeds }),*];
+        pub const TARGETS: &[Target] = &[$(Target {
+            name: stringify!($name),
+            run: |input| {
+                register_modules();
+                $file::$name(input)
+            },
+            seeds: $seeds,
+        }),*];
 
         $(#[test]
         fn $name() {

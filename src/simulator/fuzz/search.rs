@@ -21,7 +21,7 @@ const ALLOWED: [&[u8]; 4] = [b"FT.", b"HSET\t", b"JSON.SET\t", b"DEL\t"];
 /// bench has no turns.
 pub fn search(input: &[u8]) -> bool {
     let mut bench = Bench::new();
-    bench.core.config.search_max_query_memory = 8 << 20;
+    bench.core.config.module_values.insert(search::directives::MAX_QUERY_MEMORY.name, 8 << 20);
     SETUP.into_iter().for_each(|line| _ = bench.line(line));
     let lines = input.split(|&byte| byte == b'\n').take(8);
     let mut is_accepted = true;

@@ -1,7 +1,7 @@
 //! The file of the shared items, and their values.
 
 use cluster::shared::{Shared, read_file};
-use node::config::{DIRECTIVES, Flags};
+use node::config::{Flags, all_directives};
 use node::dispatch::sharing::apply;
 
 use super::Seeds;
@@ -14,7 +14,7 @@ pub fn shared_items(input: &[u8]) -> bool {
     assert_eq!(&read_file(&shared.to_file(node)).expect("a valid file").1, shared.items());
     let mut core = Bench::new().core;
     apply::directives_at_start(shared.items(), &mut core.config);
-    for directive in DIRECTIVES.iter().filter(|it| !it.flags.contains(Flags::SHARABLE)) {
+    for directive in all_directives().filter(|it| !it.flags.contains(Flags::SHARABLE)) {
         assert_eq!(directive.get(&core.config), directive.get(&CONFIG), "{}", directive.name);
     }
     apply::users_at_start(shared.items(), &mut core, table()).is_ok()

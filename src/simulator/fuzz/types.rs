@@ -1,7 +1,7 @@
 //! JSON text, JSON paths, the chunks of Bloom filters, and the filters of vector sets. The targets
 //! of `rdb.rs` get the values of these types in files.
 
-use node::json::{Document, Path};
+use json::document::{Document, Path};
 use serde_json::Value;
 use storage::value::Extension;
 

@@ -11,8 +11,8 @@
 //! - The other tests write their scenarios by hand, on a [`Simulation`].
 //!
 //! ```text
-//! SEED=42 cargo test --lib simulator::random::cluster -- --nocapture      one run, with its trace
-//! SEEDS=1..5000 cargo test --release --lib simulator::random              many runs
+//! SEED=42 cargo test --lib simulation::random::cluster -- --nocapture      one run, with its trace
+//! SEEDS=1..5000 cargo test --lib simulation::random              many runs
 //! ```
 //!
 //! A seed repeats a run byte for byte, as long as the code is the same. Not simulated are TLS and
@@ -283,7 +283,7 @@ impl Nodes {
         let server = server.try_borrow().ok()?;
         // Another node may be in the middle of a MIGRATE.
         let _any_keys = audit::Scope::unlimited();
-        simulated::inside(task, || server.as_ref().map(|server| read(&server)))
+        simulated::inside(task, || server.as_ref().map(|server| read(server)))
     }
 
     /// Sends SIGTERM to a node, if it runs.

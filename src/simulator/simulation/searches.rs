@@ -11,9 +11,10 @@ use std::time::Duration;
 use base::io::simulated;
 use base::numbers::parse_f64;
 use base::rng::Rng;
+use json::document::Document;
 use node::core::Core;
-use node::json::Document;
-use node::search::index::Index;
+use search::SearchAccess;
+use search::index::Index;
 use storage::value::ValueRef;
 
 use super::history::{Anomaly, Finding};
@@ -187,7 +188,7 @@ fn compare_indexes(core: &Core) -> Result<(), String> {
     if core.keyspace.has_changes() {
         return Ok(());
     }
-    for index in core.indexes.iter().filter(is_compared) {
+    for index in core.search().indexes.iter().filter(is_compared) {
         let document = |id| {
             (index.documents.get(id).expect("a key").key.to_vec(), index.postings.number(0, id))
         };

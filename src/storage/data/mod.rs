@@ -14,4 +14,3 @@ pub mod shareable;
 pub mod sorted_index;
 pub mod stream;
 pub mod thin;
-pub mod vectors;

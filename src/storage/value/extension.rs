@@ -1,21 +1,22 @@
-//! Values of further types, which Redis has as modules. Each type is a folder of `types/`.
+//! The value types that modules add to the six built-in types.
 //!
-//! The folders below `types/` learn of these types only here. So this is the one file that imports
-//! from a higher folder.
+//! A module implements [`Extension`] for its values and describes the type with a [`Kind`]. The
+//! keyspace, snapshots and slot migration then handle these values without knowing the module.
 
 use std::any::Any;
 use std::fmt::Debug;
+use std::sync::OnceLock;
 
 use base::alloc::Mover;
 
-static KINDS: std::sync::OnceLock<Vec<&'static Kind>> = std::sync::OnceLock::new();
+static KINDS: OnceLock<Vec<&'static Kind>> = OnceLock::new();
 
 /// Makes the types known to the process. Only the first call has an effect.
 pub fn register(kinds: impl Iterator<Item = &'static Kind>) {
     KINDS.get_or_init(|| kinds.collect());
 }
 
-/// A value of a further type.
+/// A value of a module type.
 pub trait Extension: Any + Debug + Send + Sync {
     fn kind(&self) -> &'static Kind;
 
@@ -46,7 +47,7 @@ pub trait Extension: Any + Debug + Send + Sync {
     fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64;
 }
 
-/// What the node knows of a further type.
+/// What the node knows of a module type.
 #[derive(Debug)]
 pub struct Kind {
     /// The nine characters that TYPE and the files show.
@@ -55,25 +56,11 @@ pub struct Kind {
     pub version: u16,
     /// Reads a value in the given format. Returns `None` for a damaged value.
     pub load: fn(&mut dyn Fields, u16) -> Option<Box<dyn Extension>>,
-    pub module: Module,
 }
 
-/// An entry of MODULE LIST. Libraries look for these names and versions.
-#[derive(Debug)]
-pub struct Module {
-    pub name: &'static str,
-    pub version: u32,
-    /// The group of the module's commands, which is also their ACL category.
-    pub group: &'static str,
-}
-
+/// Returns the registered types.
 pub fn kinds() -> impl Iterator<Item = &'static Kind> + Clone {
     KINDS.get().into_iter().flatten().copied()
-}
-
-pub fn modules() -> impl Iterator<Item = &'static Module> + Clone {
-    const SEARCH: &Module = &Module { name: "search", version: 80_000, group: "search" };
-    kinds().map(|kind| &kind.module).chain([SEARCH])
 }
 
 /// A [`Kind`] in one byte, so that [`super::Type`] stays small.

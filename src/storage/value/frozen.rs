@@ -262,7 +262,6 @@ impl<'a> ValueMut<'a> {
         Some(outline)
     }
 
-    #[expect(clippy::wrong_self_convention, reason = "the type is a reference")]
     pub fn is_frozen(self) -> bool {
         self.into_table().is_some_and(|table| table.frozen().is_some())
     }

@@ -20,7 +20,7 @@ use std::{env, io, process, slice, thread};
 
 use common::program::{Process, exchange};
 use common::{Client, Node, Reply, encode};
-use redis_rust::testing::{Command, FAMILIES, Flags, Group};
+use redis_rust::testing::{Command, Flags, Group, families};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -156,7 +156,7 @@ struct Step {
 impl Step {
     fn of(call: Call) -> Step {
         let is_called = |it: &&Command| it.full_name.as_bytes().eq_ignore_ascii_case(&call[0]);
-        let mut all = FAMILIES.iter().flat_map(|family| family.iter());
+        let mut all = families().into_iter().flat_map(|family| family.iter());
         Step { command: all.find(is_called).expect("a command"), call }
     }
 

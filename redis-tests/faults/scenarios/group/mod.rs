@@ -19,12 +19,12 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use trial::{FAULTS, Fault, Measurement, Setup, Trial};
 
 use crate::support::arguments::{Arguments, OptionSpec};
 use crate::support::network::{Requirement, enter_namespace};
 use crate::support::process::with_scratch_dir;
 use crate::support::stats::median;
-use trial::{FAULTS, Fault, Measurement, Setup, Trial};
 
 const OPTIONS: &[OptionSpec] = &[
     ("rounds", "3", "trials for each cell of the table"),

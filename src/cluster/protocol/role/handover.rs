@@ -3,7 +3,7 @@
 //! handover is as safe as CLUSTER FAILOVER, however it ends. Redis ignores MFSTART from a primary.
 //!
 //! Other nodes may shut down at the same time. So the primary waits only for nodes that have a link
-//! and that answer. `server/shutdown.rs` pauses writes and sets the overall time limit.
+//! and that answer. `event_loop/shutdown.rs` pauses writes and sets the overall time limit.
 
 use consensus::shard::Members;
 

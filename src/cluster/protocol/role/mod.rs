@@ -1,6 +1,6 @@
 //! What is this node: a replica, a recovering primary, or a primary? [`Role`] has the answer, runs
-//! the shard protocol (`consensus::shard`), and wins elections. The flags of this node in the table of
-//! nodes and the source of its log follow from the role.
+//! the shard protocol (`consensus::shard`), and wins elections. The flags of this node in the table
+//! of nodes and the source of its log follow from the role.
 //!
 //! A shard *has members* when `min-replicas-to-ack` is in force in it. Then "primary" has degrees:
 //!

@@ -60,8 +60,8 @@ pub enum Kind {
     Switch,
     Directive,
     Library,
-    /// An entry of the catalog of indexes.
-    Search,
+    /// An index definition of a module, with the prefix that the module has chosen.
+    Module(&'static str),
     User,
 }
 
@@ -71,7 +71,7 @@ impl Kind {
             Kind::Switch => b"autopilot/",
             Kind::Directive => b"directive/",
             Kind::Library => b"library/",
-            Kind::Search => b"search/",
+            Kind::Module(prefix) => prefix.as_bytes(),
             Kind::User => b"user/",
         }
     }

@@ -1,4 +1,4 @@
-//! The tests with several nodes are in `simulator/scenarios/autopilot/shared.rs`.
+//! The tests with several nodes are in `simulator/simulation/scenarios/autopilot/shared.rs`.
 
 use super::item::{ITEM_BYTES_MAX, TABLE_BYTES_MAX};
 use super::*;

@@ -180,7 +180,6 @@ mod tests {
     fn sections_are_separated_by_a_blank_line() {
         let core = Core::new(Default::default(), Vec::new(), Default::default());
         let text = core.info(Sections::MODULES | Sections::CLUSTER, None);
-        assert!(text.starts_with("# Modules\r\nmodule:name="), "{text}");
-        assert!(text.ends_with("]\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n"), "{text}");
+        assert_eq!(text, "# Modules\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n");
     }
 }

@@ -88,7 +88,7 @@ fn round<'c>(core: &'c mut Core, client: &mut Client, mode: Mode) -> &'c mut Rou
         if !client.is(ClientFlags::STANDALONE) {
             core.forwarding.note_own_ip(own_ip(client));
         }
-        if !client.is_searching() {
+        if !client.is_in_query() {
             core.clients.set_blocked(client, Some(Blocked::Forwarded));
         }
     }
@@ -149,7 +149,7 @@ fn add_to_slot(core: &mut Core, client: &mut Client, it: &Request<'_>, slot: Slo
     let round = round(core, client, mode);
     let start = round.requests.len();
     round.continues_watch = continues_watch;
-    round.is_search = command.policy == Policy::Query;
+    round.is_query = command.policy == Policy::Query;
     write(round, command, args, it.verbatim);
     round.add_part(Target::Slot(slot), start, is_repeatable(command, args));
     round.add_call(join, client.reply.muted);
@@ -268,21 +268,21 @@ pub fn forward_info(ctx: &mut Context<'_>, text: String) {
     copies.add(ctx.core, ctx.client, Mode::Poll, Join::Info(text));
 }
 
-/// Sends the running search to all shards. Its handler runs again when their replies cover each
+/// Sends the running query to all shards. Its handler runs again when their replies cover each
 /// slot exactly once, or have an error.
 pub fn gather(ctx: &mut Context<'_>) {
-    ctx.keep(ctx.args.to_owned(), Deadline::Never, Awaited::Search);
-    add_search(ctx, Mode::AllSlots, Target::Slot(ANY_SLOT), Join::Gather);
+    ctx.keep(ctx.args.to_owned(), Deadline::Never, Awaited::Query);
+    add_query(ctx, Mode::AllSlots, Target::Slot(ANY_SLOT), Join::Gather);
 }
 
-/// Lets another node answer the running search.
+/// Lets another node answer the running query.
 pub fn forward_to(ctx: &mut Context<'_>, node: NodeIndex) {
-    add_search(ctx, Mode::Poll, Target::Node(node), Join::Whole);
+    add_query(ctx, Mode::Poll, Target::Node(node), Join::Whole);
 }
 
-fn add_search(ctx: &mut Context<'_>, mode: Mode, target: Target, join: Join) {
+fn add_query(ctx: &mut Context<'_>, mode: Mode, target: Target, join: Join) {
     let round = round(ctx.core, ctx.client, mode);
-    round.is_search = true;
+    round.is_query = true;
     write(round, ctx.command, ctx.args, None);
     round.add_part(target, 0, is_repeatable(ctx.command, ctx.args));
     round.add_call(join, ctx.client.reply.muted);

@@ -45,7 +45,7 @@ fn log_override(item: &Item) {
 /// Applies the new items. Call this at the end of a turn, before the cluster sends its receipts.
 #[inline]
 pub fn poll(core: &mut Core, table: &Table) {
-    super::indexes::follow_items(core);
+    crate::module::follow_shared_items(core);
     if core.cluster.as_ref().is_some_and(|it| it.shared.is_due() || it.shared.has_unapplied()) {
         poll_now(core, table);
     }
@@ -65,12 +65,23 @@ fn poll_now(core: &mut Core, table: &Table) {
             _ if item.value == Value::Forgotten => Ok(()),
             (Some(name), _) => set_user(core, table, name, &item.value),
             (_, Some(name)) => reconfigure(core, name, &item.value),
-            (None, None) => Ok(()),
+            (None, None) => check_module_is_included(&item),
         };
         if let Some(cluster) = &mut core.cluster {
             cluster.shared.note_applied(&item.name, outcome);
         }
     }
+}
+
+/// Refuses an index definition that this build cannot follow, so that the operator learns of it.
+fn check_module_is_included(item: &Item) -> Result<(), String> {
+    for module in crate::module::omitted() {
+        let subject = module.item_prefix.and_then(|prefix| item.subject(Kind::Module(prefix)));
+        if subject.is_some() && item.value.text().is_some() {
+            return Err(format!("this build lacks the feature {}", module.feature));
+        }
+    }
+    Ok(())
 }
 
 fn set_user(core: &mut Core, table: &Table, name: &[u8], value: &Value) -> Result<(), String> {
@@ -102,6 +113,7 @@ fn set_directive(config: &mut Config, name: &[u8], value: &Value) -> Result<Chan
         (Some(directive), Some(text)) if directive.name.as_bytes() == name => {
             config.set_many(&[(name, text)], Caller::default()).map_err(|error| error.to_string())
         }
+        _ if config::lookup(name).is_none() => Err("this build lacks the directive".into()),
         _ => Err("this directive belongs to one node".into()),
     }
 }

@@ -1,9 +1,8 @@
-//! Commands that change the shared items (`cluster/shared/`). Such a command has no effect of its
-//! own. Its handler computes what the result would be, and [`run`] makes items of that. Then
+//! Commands that change the shared items (`cluster/protocol/shared/`). Such a command has no effect
+//! of its own. Its handler computes what the result would be, and [`run`] makes items of that. Then
 //! `apply.rs` gives them their effect, on this node as on all others. So a refusal undoes nothing.
 
 pub mod apply;
-pub mod indexes;
 
 use std::collections::BTreeMap;
 

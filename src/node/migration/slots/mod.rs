@@ -63,7 +63,7 @@ use self::remainder::Remainder;
 use self::trim::Trim;
 use crate::clients::{ClientId, Clients};
 use crate::config::Config;
-use crate::search::Indexes;
+use crate::module::DerivedIndexes;
 use crate::snapshot::Snapshots;
 
 /// Each end shows the other this often that it is alive.
@@ -79,7 +79,7 @@ pub struct Env<'a> {
     pub copied: Copied,
     pub keyspace: &'a mut Keyspace,
     pub scripts: &'a mut Scripts,
-    pub indexes: &'a mut Indexes,
+    pub indexes: &'a mut DerivedIndexes,
     pub snapshots: &'a mut Snapshots,
     pub log: &'a mut Log,
     pub clients: &'a mut Clients,

@@ -1,6 +1,6 @@
 //! Sends the remaining keys of a slot that somebody has left half-moved. The node is its own client
 //! for this, and sends MIGRATE as redis-cli would. So the keys take the one way that is safe in a
-//! failover (`cluster/leaving.rs`).
+//! failover (`protocol/leaving.rs`).
 
 use std::io;
 

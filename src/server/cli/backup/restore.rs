@@ -6,8 +6,6 @@ use std::path::PathBuf;
 use base::io::clock;
 use base::resp::OwnedArgs;
 use base::slots::SlotSet;
-use node::search::catalog;
-use node::search::index::Layout;
 use storage::keyspace::Sharding;
 use storage::log::write_select;
 use storage::rdb::{Output, commands};
@@ -39,9 +37,10 @@ fn check(options: &Options, paths: &[PathBuf]) -> Result<(Backup, Connection)> {
     for db in &backup.databases {
         let selected = target.ask(&format!("SELECT {db}"));
         selected.map_err(|error| error.with(&format!("The backup has keys in database {db}.")))?;
-        let has_definitions = backup.definitions.keys().any(|name| name.db as u64 == *db);
-        if has_definitions && !target.ask("FT._LIST")?.items().is_empty() {
-            return Err(target.fatal(format_args!("The target has indexes in database {db}")));
+        for (_, list_command) in backup.index_lists.iter().filter(|(list_db, _)| list_db == db) {
+            if !target.ask(list_command)?.items().is_empty() {
+                return Err(target.fatal(format_args!("The target has indexes in database {db}")));
+            }
         }
     }
     Ok((backup, target))
@@ -66,8 +65,10 @@ struct Backup {
     paths: Vec<PathBuf>,
     items: Vec<Item>,
     libraries: Vec<Vec<u8>>,
-    /// The commands that create each index, alias and dictionary.
-    definitions: BTreeMap<catalog::Name, Vec<OwnedArgs>>,
+    /// The commands that create each index definition, by its database, rank and name.
+    definitions: BTreeMap<(usize, u8, Vec<u8>), Vec<OwnedArgs>>,
+    /// The databases with definitions, each with the command that lists the target's indexes.
+    index_lists: BTreeSet<(u64, &'static str)>,
     lost_indexes: BTreeSet<String>,
     databases: BTreeSet<u64>,
 }
@@ -80,6 +81,7 @@ impl Backup {
         };
         let (mut libraries, mut databases) = (Vec::new(), BTreeSet::new());
         let (mut occupied, mut definitions) = (SlotSet::default(), BTreeMap::new());
+        let mut index_lists = BTreeSet::new();
         let mut lost_indexes = BTreeSet::new();
         for path in &paths {
             let earlier = occupied.clone();
@@ -88,10 +90,10 @@ impl Backup {
                     Content::Library(code) if libraries.iter().any(|it| it == code) => {}
                     Content::Library(code) => libraries.push(code.to_vec()),
                     Content::ForeignIndexes(names) => lost_indexes.extend(names),
-                    Content::Definition(name, text) => {
-                        let commands = Layout::of_entry(&name, text).and(name.commands(text));
-                        databases.insert(name.db as u64);
-                        definitions.insert(name, commands.map_err(at(path))?);
+                    Content::Definition(saved, list_command) => {
+                        databases.insert(saved.db as u64);
+                        index_lists.insert((saved.db as u64, list_command));
+                        definitions.insert((saved.db, saved.rank, saved.name), saved.commands);
                     }
                     // The commands for two copies of a key would mix their elements.
                     Content::Key { slot, .. } if earlier.contains(slot) => {
@@ -105,7 +107,7 @@ impl Backup {
                 Ok(())
             })?;
         }
-        Ok(Backup { paths, items, libraries, definitions, lost_indexes, databases })
+        Ok(Backup { paths, items, libraries, definitions, index_lists, lost_indexes, databases })
     }
 
     /// The names and the values.
@@ -146,8 +148,8 @@ impl Backup {
 
     /// They precede the keys, because an index may have SKIPINITIALSCAN.
     fn write_definitions(&self, target: &mut Connection) -> Result<()> {
-        for (name, commands) in &self.definitions {
-            target.ask(&format!("SELECT {}", name.db))?;
+        for ((db, ..), commands) in &self.definitions {
+            target.ask(&format!("SELECT {db}"))?;
             for command in commands {
                 target.call(&Vec::from_iter(command.args().iter_from(0)))?;
             }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use base::slots::{Slot, SlotSet, all_slots};
 use cluster::entries::SnapshotSlots;
-use node::search::{catalog, saving};
+use node::module::{self, SavedDefinition};
 use storage::keyspace::Sharding;
 use storage::rdb::reader::{Entry, Item, Reader};
 use storage::rdb::writer::sharding_in;
@@ -19,8 +19,8 @@ pub(super) enum Content<'a> {
     Library(&'a [u8]),
     /// The names of indexes of Redis or Valkey, which cannot be restored.
     ForeignIndexes(Vec<String>),
-    /// An entry of the catalog of indexes, with its text.
-    Definition(catalog::Name, &'a [u8]),
+    /// The definition of an index, and the command that lists such indexes.
+    Definition(SavedDefinition, &'static str),
     Key {
         db: u64,
         slot: Slot,
@@ -90,8 +90,14 @@ pub(super) fn read(path: &Path, visit: &mut dyn FnMut(Content<'_>) -> Result<()>
             Ok(Item::Function(code)) => visit(Content::Library(code))?,
             Ok(Item::Database(number)) => db = number,
             Ok(Item::Aux { name, value }) => {
-                if let Some((name, text)) = saving::entry_in(name, value) {
-                    visit(Content::Definition(name, text))?;
+                if let Some(omitted) = module::omitted_owner_of_field(name) {
+                    break Unsupported::ModuleData(omitted.feature.into());
+                }
+                for hooks in module::index_hooks() {
+                    if let Some(definition) = (hooks.read_definition)(name, value) {
+                        let definition = definition.map_err(at(path))?;
+                        visit(Content::Definition(definition, hooks.list_command))?;
+                    }
                 }
             }
             Ok(Item::Hint { .. } | Item::EmptyKey(_)) => {}

@@ -5,9 +5,9 @@ use std::borrow::Cow;
 use node::core::Core;
 use node::observe::durations::Durations;
 use node::observe::fields::Fields;
+use node::observe::sheet::{Kind, Sheet, count};
 
 use super::decimal;
-use super::sheet::{Kind, Sheet, count};
 
 /// The name of a command, the microseconds of all its calls, and their durations.
 type Measured<'a> = (&'a str, u64, &'a Durations);

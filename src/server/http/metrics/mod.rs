@@ -2,10 +2,8 @@
 //! are [`Fields`] of INFO and CLUSTER INFO, so a new field there needs only a name in [`names`].
 
 mod commands;
-mod indexes;
 mod names;
 mod replication;
-mod sheet;
 
 use arrayvec::ArrayString;
 use cluster::autopilot::Activity;
@@ -13,7 +11,7 @@ use node::core::Core;
 use node::core::info::{Sections, cluster_fields};
 use node::observe::command_log::LogKind;
 use node::observe::fields::Fields;
-use sheet::{Kind, Sheet, count, field, text_of};
+use node::observe::sheet::{Kind, Sheet, count, field, text_of};
 
 use super::access::Visitor;
 use super::response::Response;
@@ -61,7 +59,10 @@ pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -
     instance(&fields, &mut sheet);
     replication::write(&fields, &mut sheet);
     databases(&fields, core.keyspace.ordinary_databases(), &mut sheet);
-    indexes::write(core, may_run("ft._list") && may_run("keys *"), &mut sheet);
+    for (hooks, index) in node::module::index_hooks().zip(core.indexes.iter()) {
+        let shows_names = may_run(hooks.list_command) && may_run("keys *");
+        index.write_metrics(&core.keyspace, shows_names, &mut sheet);
+    }
     limits(core, &mut sheet);
     if may_run("config get *") {
         directives(core, &mut sheet);

@@ -3,9 +3,8 @@
 
 use std::sync::LazyLock;
 
+use node::observe::sheet::Kind::{self, Counter, Gauge};
 use rustc_hash::FxHashMap;
-
-use super::sheet::Kind::{self, Counter, Gauge};
 
 /// The metric for a field of INFO or CLUSTER INFO, without the prefix `redis_`. None if the field
 /// has no metric of its own.

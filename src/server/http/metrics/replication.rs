@@ -1,8 +1,7 @@
 //! Metrics of the links to a primary and to replicas, from the fields of INFO.
 
 use node::observe::fields::Fields;
-
-use super::sheet::{Kind, Sheet, field};
+use node::observe::sheet::{Kind, Sheet, field};
 
 /// Writes the metrics of the role that the node has.
 pub fn write(fields: &Fields, sheet: &mut Sheet) {

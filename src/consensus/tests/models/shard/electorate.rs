@@ -1,4 +1,4 @@
-//! Whose votes a candidate needs. This file follows `src/cluster/leaders/electorate.rs`.
+//! Whose votes a candidate needs. This file follows `src/cluster/protocol/leaders/electorate.rs`.
 
 use std::collections::BTreeSet;
 

@@ -1,8 +1,6 @@
-//! An exhaustive search over the real state machine of `src/shard`. The search tries all orders of
-//! messages, elections, writes and faults within some [bounds](bounds::Bounds). `history.rs` has
-//! the properties. `src/guide/testing.md` says how to run larger bounds.
-//!
-//! This program needs only the standard library, so `rustc --test` builds it in seconds.
+//! An exhaustive search over the real state machine of the shard protocol. The search tries all
+//! orders of messages, elections, writes and faults within some [bounds](bounds::Bounds).
+//! `history.rs` has the properties. `src/guide/testing.md` says how to run larger bounds.
 //!
 //! # What the search assumes
 //!

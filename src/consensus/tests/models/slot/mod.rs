@@ -1,6 +1,6 @@
-//! An exhaustive search over the real state machine of `src/slot_map`. The search tries all orders
-//! of moves, messages and faults within some [bounds](bounds::Bounds), for one slot with one
-//! watched key. `promises.rs` has the properties. `src/guide/testing.md` says how to run larger
+//! An exhaustive search over the real state machine of `src/consensus/slot_map`. The search tries
+//! all orders of moves, messages and faults within some [bounds](bounds::Bounds), for one slot with
+//! one watched key. `promises.rs` has the properties. `src/guide/testing.md` says how to run larger
 //! bounds.
 //!
 //! This program needs only the standard library, so `rustc --test` builds it in seconds.

@@ -1,0 +1,175 @@
+//! A big container is a sequence of *runs*. A run has some packed entries, or one entry with a big
+//! value. Clones of a document share the runs, and an edit replaces only those that it touches.
+
+use std::mem::replace;
+use std::ops::Range;
+use std::sync::Arc;
+
+use base::alloc::{Mover, fitted_capacity, size_class};
+
+use super::builder::ENTRIES_MAX;
+use super::names::Names;
+use super::packed::{self, Item, OBJECT};
+use super::values::{Document, Node, arc_bytes};
+
+#[derive(Clone, Debug)]
+pub struct Tree {
+    /// `ARRAY` or `OBJECT`.
+    pub tag: u8,
+    pub runs: Vec<Run>,
+    /// Only for an object with many members.
+    pub names: Option<Box<Names>>,
+    parts_bytes: usize,
+}
+
+#[derive(Clone, Debug)]
+pub struct Run {
+    /// The position of the first entry.
+    pub start: usize,
+    /// The number of entries. It is never 0.
+    pub len: usize,
+    pub part: Arc<Part>,
+}
+
+#[derive(Clone, Debug)]
+pub enum Part {
+    Packed { tag: u8, body: Box<[u8]> },
+    Single { name: Box<[u8]>, value: Document },
+}
+
+impl Run {
+    pub fn new(len: usize, part: Part) -> Run {
+        Run { start: 0, len, part: Arc::new(part) }
+    }
+
+    pub fn end(&self) -> usize {
+        self.start + self.len
+    }
+
+    fn heap_bytes(&self) -> usize {
+        let content = match &*self.part {
+            Part::Packed { body, .. } => size_class(body.len()),
+            Part::Single { name, value } => size_class(name.len()) + value.heap_bytes(),
+        };
+        arc_bytes::<Part>() + content
+    }
+}
+
+impl Part {
+    pub fn item(&self) -> Option<Item<'_>> {
+        match self {
+            Part::Packed { tag, body } => Some(Item { tag: *tag, body }),
+            Part::Single { .. } => None,
+        }
+    }
+}
+
+impl Tree {
+    pub fn new(tag: u8, runs: Vec<Run>) -> Tree {
+        let mut tree =
+            Tree { tag, runs: Vec::with_capacity(runs.len()), names: None, parts_bytes: 0 };
+        tree.put_runs(0..0, runs);
+        tree
+    }
+
+    pub fn len(&self) -> usize {
+        self.runs.last().map_or(0, Run::end)
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        let names = self.names.as_ref().map_or(0, |names| names.heap_bytes());
+        let runs = size_class(self.runs.capacity() * size_of::<Run>());
+        arc_bytes::<Tree>() + runs + names + self.parts_bytes
+    }
+
+    /// The index of the run with an entry. Beyond the end, this is the number of runs.
+    pub fn run_at(&self, position: usize) -> usize {
+        self.runs.partition_point(|run| run.end() <= position)
+    }
+
+    pub fn entries_from(&self, position: usize) -> Entries<'_> {
+        let runs = &self.runs[self.run_at(position)..];
+        match runs.first().and_then(|run| run.part.item()) {
+            Some(item) => Entries::new(item, position - runs[0].start, &runs[1..]),
+            None => Entries { packed: Default::default(), runs },
+        }
+    }
+
+    /// Leaves a gap, which [`Tree::put_runs`] must fill next. The runs after it do not move.
+    pub fn take_runs(&mut self, span: Range<usize>) -> Vec<Run> {
+        let gap = Run::new(0, Part::Packed { tag: self.tag, body: Box::default() });
+        self.parts_bytes -= self.runs[span.clone()].iter().map(Run::heap_bytes).sum::<usize>();
+        self.runs[span].iter_mut().map(|run| replace(run, gap.clone())).collect()
+    }
+
+    /// If the tree has `names`, they must be those of the result.
+    pub fn put_runs(&mut self, gap: Range<usize>, runs: Vec<Run>) {
+        let (first, count) = (gap.start, runs.len());
+        self.parts_bytes += runs.iter().map(Run::heap_bytes).sum::<usize>();
+        self.runs.splice(gap, runs);
+        self.runs.shrink_to(fitted_capacity(self.runs.len(), self.runs.capacity()));
+        let mut start = self.runs[..first].last().map_or(0, Run::end);
+        for (index, run) in self.runs[first..].iter_mut().enumerate() {
+            if index >= count && run.start == start {
+                break;
+            }
+            run.start = start;
+            start += run.len;
+        }
+        if self.tag == OBJECT && self.names.is_none() && self.len() > ENTRIES_MAX {
+            self.names = Some(Box::new(Names::new(self.entries_from(0).map(|(name, _)| name))));
+        }
+    }
+
+    /// Moves one run. The cursor is its index, plus the cursor inside it times the number of runs.
+    pub fn relocate(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
+        if cursor == 0 {
+            mover.vec(&mut self.runs);
+        }
+        let count = self.runs.len() as u64;
+        let Some(index) = cursor.checked_rem(count) else { return 0 };
+        let mut inner = 0;
+        match Arc::get_mut(&mut self.runs[index as usize].part) {
+            Some(Part::Packed { body, .. }) => mover.bytes(body),
+            Some(Part::Single { value, .. }) => inner = value.relocate(cursor / count, mover),
+            None => {}
+        }
+        match inner.checked_mul(count).and_then(|it| it.checked_add(index)) {
+            Some(next) if inner > 0 => next,
+            _ => (index + 1) % count,
+        }
+    }
+}
+
+/// The names and values of a container in any encoding.
+#[derive(Clone, Debug)]
+pub struct Entries<'a> {
+    packed: packed::Entries<'a>,
+    runs: &'a [Run],
+}
+
+impl<'a> Entries<'a> {
+    /// The entries of `first` from `position` on, and then those of `runs`.
+    pub(super) fn new(first: Item<'a>, position: usize, runs: &'a [Run]) -> Self {
+        let mut packed = first.entries();
+        packed.advance(position);
+        Entries { packed, runs }
+    }
+}
+
+impl<'a> Iterator for Entries<'a> {
+    type Item = (&'a [u8], Node<'a>);
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some((name, item)) = self.packed.next() {
+                return Some((name, item.into()));
+            }
+            match &*self.runs.split_off_first()?.part {
+                Part::Packed { tag, body } => self.packed = Item { tag: *tag, body }.entries(),
+                Part::Single { name, value } => return Some((name, value.root())),
+            }
+        }
+    }
+}

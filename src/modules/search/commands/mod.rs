@@ -1,0 +1,195 @@
+//! The commands FT.*. An index belongs to a database. A user needs the right to read all keys with
+//! its prefixes.
+
+mod definitions;
+mod documents;
+mod queries;
+mod settings;
+
+use base::resp::Error;
+use node::acl::{Access, Reason};
+use node::core::Core;
+use node::dispatch::Context;
+use node::dispatch::command::Handler;
+use node::dispatch::declare::*;
+
+use crate::index::{Index, Layout, Serial};
+use crate::schema::arguments::{error, shown};
+use crate::{GROUP_NAME, SearchAccess};
+
+/// Finds the index that the argument `at` names, if the user has `access` to its keys.
+fn find_index(ctx: &mut Context<'_>, at: usize, access: Access) -> Result<Serial, Error> {
+    ctx.core.update_indexes(Some(ctx.client));
+    let index = ctx.core.search().indexes.find(ctx.client.db, ctx.args.at(at));
+    let index = index.ok_or_else(|| missing_index(ctx, at))?;
+    let (serial, layout) = (index.serial, index.layout().clone());
+    check_rights(ctx, &layout, access).map(|()| serial)
+}
+
+fn index_of(core: &Core, serial: Serial) -> &Index {
+    core.search().indexes.get(serial).expect("the running command has found the index")
+}
+
+/// Libraries compare these texts, and each expects another.
+fn missing_index(ctx: &Context<'_>, at: usize) -> Error {
+    match ctx.command.full_name {
+        "ft.info" => error("Unknown index name: index not found"),
+        _ if ctx.command.policy == Policy::Definition => error("Unknown index name"),
+        _ => error(format_args!("{}: no such index", shown(ctx.args.at(at)))),
+    }
+}
+
+fn check_rights(ctx: &mut Context<'_>, layout: &Layout, access: Access) -> Result<(), Error> {
+    let Some(prefix) = layout.prefixes().find(|it| !ctx.may_use_prefix(it, access)) else {
+        return Ok(());
+    };
+    ctx.core.log_denied(ctx.client, ctx.unit.actor, Reason::Key, &[prefix, b"*"].concat(), None);
+    Err(error("NOPERM User does not have the required permissions to query the index"))
+}
+
+const SINCE: &str = "8.0.0";
+
+const fn command(name: &'static str, arity: i32, handler: Handler) -> Command {
+    Command::new(name, arity, handler).since(SINCE, Group::Extension(GROUP_NAME))
+}
+
+const fn query(name: &'static str, arity: i32, handler: Handler) -> Command {
+    command(name, arity, handler).flags(&[READONLY, TOUCHES_ARBITRARY_KEYS]).policy(Policy::Query)
+}
+
+const fn definition(name: &'static str, arity: i32, handler: Handler) -> Command {
+    command(name, arity, handler).flags(&[WRITE]).policy(Policy::Definition)
+}
+
+const CONFIG_SUBCOMMANDS: &[Command] = &[
+    command("ft.config|get", 3, settings::get)
+        .summary("Returns settings of search.")
+        .syntax("pattern")
+        .complexity("O(1)")
+        .flags(&[ADMIN, NOSCRIPT]),
+    command("ft.config|set", 4, settings::set)
+        .summary("Changes a setting of search.")
+        .syntax("option value")
+        .complexity("O(1)")
+        .flags(&[ADMIN, NOSCRIPT, SHARES]),
+];
+
+const CURSOR_SUBCOMMANDS: &[Command] = &[
+    query("ft.cursor|del", 4, queries::cursor_del)
+        .summary("Ends a cursor.")
+        .syntax("index:string cursor")
+        .complexity("O(1)"),
+    query("ft.cursor|read", -4, queries::cursor_read)
+        .summary("Returns the next rows of a cursor.")
+        .syntax("index:string cursor [COUNT count]")
+        .complexity("O(N) for N rows")
+        .flags(&[MOVES_CURSOR]),
+];
+
+pub const COMMANDS: &[Command] = &[
+    query("ft._list", 1, definitions::list)
+        .summary("Lists the indexes of the database.")
+        .complexity("O(N) for N indexes"),
+    query("ft.aggregate", -3, queries::aggregate)
+        .summary("Groups, sorts and transforms the documents that match a query.")
+        .syntax("index:string query [step...]")
+        .complexity("O(N) for N matching documents"),
+    definition("ft.aliasadd", 3, definitions::aliasadd)
+        .summary("Gives an index another name.")
+        .syntax("alias index:string")
+        .complexity("O(1)")
+        .flags(&[DENYOOM]),
+    definition("ft.aliasdel", 2, definitions::aliasdel)
+        .summary("Removes an alias.")
+        .syntax("alias")
+        .complexity("O(1)"),
+    definition("ft.aliasupdate", 3, definitions::aliasupdate)
+        .summary("Lets an alias stand for an index, even if it has stood for another.")
+        .syntax("alias index:string")
+        .complexity("O(1)")
+        .flags(&[DENYOOM]),
+    definition("ft.alter", -6, definitions::alter)
+        .summary("Adds fields to an index.")
+        .syntax("index:string [SKIPINITIALSCAN] SCHEMA ADD definition...")
+        .complexity("O(N) for N keys, in the background")
+        .flags(&[DENYOOM]),
+    definition("ft.create", -5, definitions::create)
+        .summary("Creates an index on hashes or JSON documents.")
+        .syntax("index:string [option...] SCHEMA definition...")
+        .complexity("O(N) for N keys, in the background")
+        .flags(&[DENYOOM]),
+    command("ft.del", -3, documents::del)
+        .summary("Deletes a key.")
+        .syntax("index:string key [DD]")
+        .complexity("O(1)")
+        .flags(&[WRITE])
+        .keys(&[KeySpec::key(2, &[RM, DELETE])]),
+    definition("ft.dictadd", -3, definitions::dictadd)
+        .summary("Adds terms to a dictionary for FT.SPELLCHECK.")
+        .syntax("dict term...")
+        .complexity("O(N) for N terms in the dictionary")
+        .flags(&[DENYOOM]),
+    definition("ft.dictdel", -3, definitions::dictdel)
+        .summary("Removes terms from a dictionary.")
+        .syntax("dict term...")
+        .complexity("O(N) for N terms in the dictionary"),
+    query("ft.dictdump", 2, definitions::dictdump)
+        .summary("Returns the terms of a dictionary.")
+        .syntax("dict")
+        .complexity("O(N) for N terms"),
+    definition("ft.dropindex", -2, definitions::dropindex)
+        .summary("Removes an index, and with DD its keys.")
+        .syntax("index:string [DD]")
+        .complexity("O(1), or O(N) for N deleted keys")
+        .flags(&[CHANGES_OTHER_KEYS, TOUCHES_ARBITRARY_KEYS])
+        .reach(Reach::Selected)
+        .categories(&[DANGEROUS]),
+    query("ft.explain", -3, queries::explain)
+        .summary("Shows how a query is understood.")
+        .syntax("index:string query [option...]")
+        .complexity("O(1)"),
+    query("ft.explaincli", -3, queries::explaincli)
+        .summary("Shows how a query is understood, as a list of lines.")
+        .syntax("index:string query [option...]")
+        .complexity("O(1)"),
+    query("ft.info", 2, queries::info)
+        .summary("Returns the definition and the figures of an index.")
+        .syntax("index:string")
+        .complexity("O(1)"),
+    command("ft.mget", -3, documents::mget)
+        .summary("Returns the contents of keys that belong into an index.")
+        .syntax("index:string key...")
+        .complexity("O(N) for N fields")
+        .flags(&[READONLY])
+        .keys(&[KeySpec::range(2, -1, 1, &[RO, ACCESS])]),
+    query("ft.search", -3, queries::search)
+        .summary("Returns the documents that match a query.")
+        .syntax("index:string query [option...]")
+        .complexity("O(N) for N matching documents"),
+    query("ft.spellcheck", -3, queries::spellcheck)
+        .summary("Suggests terms for the words of a query that no document has.")
+        .syntax("index:string query [option...]")
+        .complexity("O(N) for N terms in the index"),
+    query("ft.syndump", 2, definitions::syndump)
+        .summary("Returns the synonyms of an index.")
+        .syntax("index:string")
+        .complexity("O(N) for N synonyms"),
+    definition("ft.synupdate", -4, definitions::synupdate)
+        .summary("Adds terms to a group of synonyms.")
+        .syntax("index:string group [SKIPINITIALSCAN] term...")
+        .complexity("O(N) for N synonyms")
+        .flags(&[DENYOOM]),
+    query("ft.tagvals", 3, queries::tagvals)
+        .summary("Returns all tags of a field.")
+        .syntax("index:string field")
+        .complexity("O(N) for N tags")
+        .categories(&[DANGEROUS]),
+    Command::container("ft.config", CONFIG_SUBCOMMANDS)
+        .summary("Container of commands about the settings of search.")
+        .since(SINCE, Group::Extension(GROUP_NAME))
+        .complexity("Depends on the subcommand"),
+    Command::container("ft.cursor", CURSOR_SUBCOMMANDS)
+        .summary("Container of commands about the cursors of FT.AGGREGATE.")
+        .since(SINCE, Group::Extension(GROUP_NAME))
+        .complexity("Depends on the subcommand"),
+];

@@ -1,0 +1,95 @@
+//! The formulas of the scorers. They follow Redis's documentation, and the exact values that the
+//! tests of client libraries expect. Only words and patterns on TEXT fields add to a score.
+
+use crate::postings::{Header, Postings};
+use crate::query::{Query, Scorer};
+
+/// The parameters of Okapi BM25. Redis's scores show the rounding of `K1` to 32 bits.
+const K1: f64 = 1.2f32 as f64;
+const B: f64 = 0.75;
+
+/// A scorer with the statistics of the index at the beginning of the query.
+#[derive(Clone, Copy)]
+pub struct Scoring {
+    scorer: Scorer,
+    has_text: bool,
+    docs: usize,
+    mean_length: f64,
+}
+
+impl Scoring {
+    pub fn new(query: &Query, postings: &Postings) -> Scoring {
+        Scoring {
+            scorer: query.scorer,
+            has_text: !query.words.is_empty() || !query.patterns.is_empty(),
+            docs: postings.all().len().max(1) as usize,
+            mean_length: positive_or_one(postings.mean_length()),
+        }
+    }
+
+    /// Whether the score falls with the distance between the words.
+    pub fn has_distance_penalty(&self) -> bool {
+        matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm | Scorer::Bm25)
+    }
+
+    /// Returns the inverse document frequency of a term that `docs` documents have.
+    pub fn idf(&self, docs: usize) -> f64 {
+        let (all, docs) = (self.docs as f64, docs.clamp(1, self.docs) as f64);
+        match self.scorer {
+            Scorer::TfIdf | Scorer::TfIdfDocNorm | Scorer::Bm25 => {
+                (1.0 + (all + 1.0) / docs).log2().floor()
+            }
+            _ => (1.0 + (all - docs + 0.5) / (docs + 0.5)).ln(),
+        }
+    }
+
+    pub fn of_term(&self, frequency: f64, idf: f64, doc: &Header) -> f64 {
+        match self.scorer {
+            Scorer::Bm25Std | Scorer::Bm25StdNorm | Scorer::Bm25StdTanh { .. } => {
+                let length = f64::from(doc.length) / self.mean_length;
+                idf * frequency * (K1 + 1.0) / (frequency + K1 * (1.0 - B + B * length))
+            }
+            Scorer::Bm25 => idf * frequency / (frequency + K1 * (0.5 + 0.5 * self.mean_length)),
+            Scorer::TfIdf | Scorer::TfIdfDocNorm => idf * frequency,
+            Scorer::DisMax | Scorer::DocScore | Scorer::Hamming => frequency,
+        }
+    }
+
+    pub fn of_union(&self, a: f64, b: f64) -> f64 {
+        if self.scorer == Scorer::DisMax { a.max(b) } else { a + b }
+    }
+
+    /// Turns the score of the query's root into the final score.
+    pub fn of_document(&self, root: f64, doc: &Header) -> f64 {
+        let divisor = match self.scorer {
+            Scorer::TfIdf => doc.top_frequency,
+            Scorer::TfIdfDocNorm => doc.length,
+            _ => 1.0,
+        };
+        let root = if self.has_text { root } else { 1.0 };
+        self.with_doc_score(root / positive_or_one(divisor.into()), doc.score.into())
+    }
+
+    pub fn common(&self, postings: &Postings) -> Option<f64> {
+        if self.has_text || matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfDocNorm) {
+            return None;
+        }
+        Some(self.with_doc_score(1.0, postings.common_score()?.into()))
+    }
+
+    fn with_doc_score(&self, relevance: f64, doc_score: f64) -> f64 {
+        let score = match self.scorer {
+            Scorer::Bm25StdTanh { factor } => (relevance * doc_score / factor as f64).tanh(),
+            Scorer::DisMax => relevance,
+            Scorer::DocScore => doc_score,
+            Scorer::Hamming => 0.0,
+            _ => relevance * doc_score,
+        };
+        // Extreme weights can multiply infinity by 0.
+        if score.is_nan() { 0.0 } else { score }
+    }
+}
+
+fn positive_or_one(divisor: f64) -> f64 {
+    if divisor > 0.0 { divisor } else { 1.0 }
+}

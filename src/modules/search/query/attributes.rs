@@ -1,0 +1,174 @@
+//! Parses KNN, VECTOR_RANGE, and attributes: `=>{$name: value; …}`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use base::numbers::parse_i64;
+use base::resp::Error;
+
+use super::parser::{Parsed, Parser, check_limit};
+use super::{Knn, Nearness, Node, Policy, VectorRange};
+use crate::schema::Kind;
+use crate::schema::arguments::{error, keyword, parse_count, parse_up_to, shown};
+use crate::schema::text::unescape;
+
+const RANGES_MAX: usize = 64;
+
+struct Attribute<'a> {
+    name: Vec<u8>,
+    value: &'a [u8],
+}
+
+impl<'a> Parser<'a> {
+    /// Applies the attributes that follow a clause, if there are any.
+    pub fn with_attributes(&mut self, node: Option<Node>) -> Parsed {
+        let attributes = self.attributes()?;
+        let Some(mut node) = node else { return Ok(None) };
+        let mut weight = None;
+        for attribute in attributes {
+            match (&keyword(&attribute.name)[..], &mut node) {
+                ("WEIGHT", _) => weight = Some(attribute.number()?),
+                ("EPSILON", Node::VectorRange(nth)) => {
+                    self.query.ranges[*nth].epsilon = Some(attribute.number()?);
+                }
+                ("YIELD_DISTANCE_AS", Node::VectorRange(nth)) => {
+                    self.query.ranges[*nth].name = Some(unescape(attribute.value));
+                }
+                (_, Node::And(_, nearness)) => attribute.apply_to_text(nearness)?,
+                _ => attribute.apply_to_text(&mut Nearness::default())?,
+            }
+        }
+        Ok(Some(match weight {
+            Some(weight) => Node::Weighted(Box::new(node), weight),
+            None => node,
+        }))
+    }
+
+    fn attributes(&mut self) -> Result<Vec<Attribute<'a>>, Error> {
+        let mut attributes = Vec::new();
+        while self.scanner.take_all(&["=>", "{"]) {
+            while self.scanner.take("$") {
+                self.count_clause()?;
+                let name = self.scanner.word()?;
+                self.scanner.expect(":")?;
+                attributes.push(Attribute { name, value: self.scanner.argument()? });
+                self.scanner.take(";");
+            }
+            self.scanner.expect("}")?;
+        }
+        Ok(attributes)
+    }
+
+    /// Reads `[KNN k @field $blob …]` and its attributes.
+    pub fn knn(&mut self) -> Result<Knn, Error> {
+        self.scanner.expect("[")?;
+        self.scanner.expect("KNN")?;
+        let k = parse_count(self.scanner.argument()?).ok_or_else(|| self.scanner.syntax_error())?;
+        let field_name = self.field_name()?;
+        let (field, blob) = self.vector(&field_name)?;
+        let name = [b"__", &field_name[..], b"_score"].concat();
+        let mut knn = Knn { field, k, blob, name, ef_runtime: None, policy: None };
+        while !self.scanner.take("]") {
+            let name = self.scanner.word()?;
+            Attribute { name, value: self.scanner.argument()? }.apply_to_knn(&mut knn)?;
+        }
+        for attribute in self.attributes()? {
+            attribute.apply_to_knn(&mut knn)?;
+        }
+        Ok(knn)
+    }
+
+    /// Reads `radius $blob`.
+    pub fn vector_range(&mut self, field_name: &[u8]) -> Result<Node, Error> {
+        let attribute = Attribute { name: b"radius".into(), value: self.scanner.argument()? };
+        let radius = attribute.required(parse_up_to(attribute.value, f64::INFINITY))?;
+        let (field, blob) = self.vector(field_name)?;
+        self.query.ranges.push(VectorRange { field, radius, blob, epsilon: None, name: None });
+        check_limit(self.query.ranges.len(), RANGES_MAX, "vector ranges")?;
+        Ok(Node::VectorRange(self.query.ranges.len() - 1))
+    }
+
+    fn vector(&mut self, field_name: &[u8]) -> Result<(usize, Arc<[u8]>), Error> {
+        let field = self.known_field(field_name)?;
+        let Kind::Vector(spec) = &self.definition.fields[field].kind else {
+            return Err(self.scanner.error_near("Expected a VECTOR field", field_name));
+        };
+        let blob = self.scanner.param()?;
+        let (size, expected) = (blob.len(), spec.blob_bytes());
+        if size != expected {
+            return Err(error(format_args!(
+                "Error parsing vector similarity query: query vector blob size ({size}) does not \
+                 match index's expected size ({expected})."
+            )));
+        }
+        Ok((field, blob.clone()))
+    }
+
+    pub fn check_distance_names(&self) -> Result<(), Error> {
+        let of_ranges = self.query.ranges.iter().filter_map(|range| range.name.as_ref());
+        let mut seen = BTreeSet::new();
+        for name in of_ranges.chain(self.query.knn.iter().map(|knn| &knn.name)) {
+            if !seen.insert(name) {
+                let name = shown(name);
+                return Err(error(format_args!("Property `{name}` specified more than once")));
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Attribute<'_> {
+    fn apply_to_text(&self, nearness: &mut Nearness) -> Result<(), Error> {
+        match &keyword(&self.name)[..] {
+            "SLOP" => nearness.slop = self.required(parse_i64(self.value))?.try_into().ok(),
+            "INORDER" => nearness.in_order = self.boolean()?,
+            "PHONETIC" if self.boolean()? => return Err(error("PHONETIC is not supported")),
+            "PHONETIC" => {}
+            _ => return Err(self.unknown()),
+        }
+        Ok(())
+    }
+
+    fn apply_to_knn(&self, knn: &mut Knn) -> Result<(), Error> {
+        match &keyword(&self.name)[..] {
+            "AS" | "YIELD_DISTANCE_AS" => knn.name = unescape(self.value),
+            "EF_RUNTIME" => {
+                let count = parse_count(self.value).filter(|&count| count > 0);
+                knn.ef_runtime = Some(self.required(count)?);
+            }
+            "HYBRID_POLICY" => match &keyword(self.value)[..] {
+                "ADHOC_BF" => knn.policy = Some(Policy::Exact),
+                "BATCHES" => knn.policy = Some(Policy::Batches),
+                _ => return Err(self.invalid()),
+            },
+            // These tune algorithms of Redis, and change nothing here.
+            "BATCH_SIZE" | "SHARD_K_RATIO" | "EPSILON" => _ = self.number()?,
+            _ => return Err(self.unknown()),
+        }
+        Ok(())
+    }
+
+    fn number(&self) -> Result<f64, Error> {
+        self.required(parse_up_to(self.value, f64::MAX))
+    }
+
+    fn boolean(&self) -> Result<bool, Error> {
+        match &keyword(self.value)[..] {
+            "TRUE" | "1" => Ok(true),
+            "FALSE" | "0" => Ok(false),
+            _ => Err(self.invalid()),
+        }
+    }
+
+    fn required<T>(&self, parsed: Option<T>) -> Result<T, Error> {
+        parsed.ok_or_else(|| self.invalid())
+    }
+
+    fn invalid(&self) -> Error {
+        error(format_args!("Invalid value ({}) for `{}`", shown(self.value), shown(&self.name)))
+    }
+
+    fn unknown(&self) -> Error {
+        error(format_args!("Invalid attribute {}", shown(&self.name)))
+    }
+}

@@ -1,0 +1,189 @@
+//! Parses conditions on TAG, NUMERIC and GEO fields.
+
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+
+use base::numbers::parse_f64;
+use base::resp::Error;
+use storage::data::geohash::Point;
+
+use super::parser::{Parser, check_limit};
+use super::{Circle, Filter, Node, Pattern, Scope};
+use crate::schema::FieldFlags;
+use crate::schema::arguments::{error, keyword, parse_up_to, shown};
+use crate::schema::text::{fold, unescape};
+
+const TAGS_MAX: usize = 1 << 20;
+
+enum Tag {
+    Exact(Vec<u8>),
+    Pattern(Pattern),
+}
+
+impl Parser<'_> {
+    /// Reads what follows `@name`. Returns `None`, and takes nothing, if that is a search for text.
+    pub fn filter(&mut self, name: &[u8]) -> Result<Option<Node>, Error> {
+        if self.scanner.take_all(&[":", "{"]) {
+            self.tags(name).map(Some)
+        } else if self.scanner.take_all(&[":", "["]) {
+            let node = self.bracketed(name)?;
+            self.scanner.expect("]")?;
+            Ok(Some(node))
+        } else {
+            let mut operators = ["==", "!=", "<=", ">=", "<", ">"].into_iter();
+            let operator = operators.find(|operator| self.scanner.take(operator));
+            operator.map(|operator| self.comparison(name, operator)).transpose()
+        }
+    }
+
+    pub fn filter_node(&self, name: &[u8], filter: Filter) -> Result<Node, Error> {
+        let field = match filter {
+            Filter::Tags { .. } => self.find_field(name, "TAG")?,
+            Filter::Numbers(_) => self.find_field(name, "NUMERIC")?,
+            Filter::Area(_) => self.find_field(name, "GEO")?,
+            Filter::Missing => {
+                let field = self.known_field(name)?;
+                if !self.has_flag(field, FieldFlags::INDEXMISSING) {
+                    return Err(error(format_args!(
+                        "'ismissing' requires field '{}' to be defined with 'INDEXMISSING'",
+                        shown(name)
+                    )));
+                }
+                Some(field)
+            }
+        };
+        Ok(field.map_or(Node::Nothing, |field| Node::Field(field, Box::new(filter))))
+    }
+
+    fn tags(&mut self, name: &[u8]) -> Result<Node, Error> {
+        let field = self.find_field(name, "TAG")?;
+        let keeps_case = field.is_some_and(|field| self.has_flag(field, FieldFlags::CASESENSITIVE));
+        let (mut exact, mut patterns) = (Vec::new(), Vec::new());
+        loop {
+            match self.tag(keeps_case)? {
+                Tag::Exact(tag) => exact.push(tag),
+                Tag::Pattern(pattern) => {
+                    self.count_pattern()?;
+                    patterns.push(pattern);
+                }
+            }
+            check_limit(exact.len(), TAGS_MAX, "tags in a list")?;
+            if !self.scanner.take("|") {
+                break;
+            }
+        }
+        self.scanner.expect("}")?;
+        exact.sort_unstable();
+        exact.dedup();
+        if let Some(field) = field
+            && exact.first().is_some_and(Vec::is_empty)
+        {
+            self.check_indexes_empty(&Scope::of(vec![field]))?;
+        }
+        self.filter_node(name, Filter::Tags { exact, patterns })
+    }
+
+    fn tag(&mut self, keeps_case: bool) -> Result<Tag, Error> {
+        let normal = |text: Vec<u8>| if keeps_case { text } else { fold(&text).into_owned() };
+        self.scanner.skip_blanks();
+        if let Some(wildcard) = self.scanner.wildcard()? {
+            return Pattern::wildcard(&normal(wildcard.into())).map(Tag::Pattern);
+        }
+        let star_before = self.scanner.take_adjacent("*");
+        let text = normal(self.tag_text()?);
+        let star_after = self.scanner.take_adjacent("*");
+        if star_before || star_after {
+            return Pattern::affix(star_before, &text, star_after).map(Tag::Pattern);
+        }
+        Ok(Tag::Exact(text))
+    }
+
+    fn tag_text(&mut self) -> Result<Vec<u8>, Error> {
+        if let Some(content) = self.scanner.quoted() {
+            return Ok(unescape(content));
+        }
+        if self.scanner.rest().starts_with(b"$") {
+            return self.scanner.word_or_param();
+        }
+        let text = self.scanner.until(b"{|}*");
+        let trimmed = text.trim_ascii_end();
+        if trimmed.is_empty() {
+            return Err(self.scanner.syntax_error());
+        }
+        // An odd number of backslashes protects the first of the trimmed blanks.
+        let protected = trimmed.iter().rev().take_while(|&&byte| byte == b'\\').count() % 2;
+        Ok(unescape(&text[..text.len().min(trimmed.len() + protected)]))
+    }
+
+    fn bracketed(&mut self, name: &[u8]) -> Result<Node, Error> {
+        if self.scanner.take("VECTOR_RANGE") {
+            return self.vector_range(name);
+        }
+        let mut values = Vec::new();
+        while values.len() < 4 && !self.scanner.skip_blanks().starts_with(b"]") {
+            values.push(self.number_text()?);
+            self.scanner.take(",");
+        }
+        let filter = match &values[..] {
+            [only] if !only.starts_with(b"(") => {
+                Filter::Numbers((self.bound(only)?, self.bound(only)?))
+            }
+            [min, max] => Filter::Numbers((self.bound(min)?, self.bound(max)?)),
+            [longitude, latitude, radius, unit] => parse_area([longitude, latitude, radius, unit])?,
+            _ => return Err(self.scanner.syntax_error()),
+        };
+        self.filter_node(name, filter)
+    }
+
+    fn comparison(&mut self, name: &[u8], operator: &str) -> Result<Node, Error> {
+        let number = parse_f64(&self.number_text()?).ok_or_else(|| self.scanner.syntax_error())?;
+        let interval = match operator {
+            "<" => (Unbounded, Excluded(number)),
+            "<=" => (Unbounded, Included(number)),
+            ">" => (Excluded(number), Unbounded),
+            ">=" => (Included(number), Unbounded),
+            _ => (Included(number), Included(number)),
+        };
+        let node = self.filter_node(name, Filter::Numbers(interval))?;
+        Ok(if operator == "!=" { Node::Not(Box::new(node)) } else { node })
+    }
+
+    /// Reads an argument such as `(-$name`, and fills in the parameter.
+    fn number_text(&mut self) -> Result<Vec<u8>, Error> {
+        let mut text = Vec::from_iter(self.scanner.take("(").then_some(b'('));
+        let is_negated = !self.scanner.take("+") && self.scanner.take("-");
+        match self.scanner.argument()? {
+            number if !is_negated => text.extend(number),
+            [b'-', digits @ ..] => text.extend(digits),
+            [b'+', digits @ ..] | digits => text.extend([b"-", digits].concat()),
+        }
+        Ok(text)
+    }
+
+    fn bound(&self, text: &[u8]) -> Result<Bound<f64>, Error> {
+        parse_bound(text).ok_or_else(|| self.scanner.error_near("Syntax error", text))
+    }
+}
+
+pub fn parse_bound(text: &[u8]) -> Option<Bound<f64>> {
+    match text {
+        [b'(', number @ ..] => parse_f64(number).map(Excluded),
+        number => parse_f64(number).map(Included),
+    }
+}
+
+pub fn parse_area([longitude, latitude, radius, unit]: [&[u8]; 4]) -> Result<Filter, Error> {
+    let center = parse_f64(longitude)
+        .zip(parse_f64(latitude))
+        .map(|(longitude, latitude)| Point { longitude, latitude })
+        .filter(|center| center.longitude.abs() <= 180.0 && center.latitude.abs() <= 90.0)
+        .ok_or_else(|| error("Invalid GeoFilter lat/lon"))?;
+    let radius = parse_up_to(radius, f64::MAX).ok_or_else(|| error("Invalid GeoFilter radius"))?;
+    let unit_m = match &keyword(unit)[..] {
+        "M" => 1.0,
+        "KM" => 1000.0,
+        "FT" => 0.3048,
+        "MI" => 1609.34,
+        _ => return Err(error("Invalid GeoFilter unit")),
+    };
+    Ok(Filter::Area(Circle { center, radius_m: radius * unit_m }))
+}

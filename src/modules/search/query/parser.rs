@@ -1,0 +1,353 @@
+//! Parses operators and words by recursive descent.
+//!
+//! | dialect | from the tightest binding to the loosest |
+//! |---|---|
+//! | 1 | a run of words; `-` and `~`; union; `@field:`; intersection |
+//! | 2 | `-`, `~` and `@field:`; intersection; union |
+
+use base::resp::Error;
+
+use super::scanner::Scanner;
+use super::{Filter, Nearness, Node, Options, Pattern, Query, Scope, Word};
+use crate::schema::arguments::error;
+use crate::schema::text::{self, fold, word_length};
+use crate::schema::{Definition, FieldFlags};
+
+/// Libraries add a pair of parentheses for each operator, so real queries can be deep.
+pub(super) const DEPTH_MAX: usize = 256;
+/// A list of tags is one clause.
+const CLAUSES_MAX: usize = 32_768;
+/// Each pattern may be compared with all terms of a document in one step.
+const PATTERNS_MAX: usize = 256;
+
+/// `None` is a clause that has only stop words. The operators around it ignore it.
+pub(super) type Parsed = Result<Option<Node>, Error>;
+
+pub(super) struct Parser<'a> {
+    pub scanner: Scanner<'a>,
+    pub options: &'a Options,
+    pub definition: &'a Definition,
+    pub query: Query,
+    /// INFIELDS.
+    default_scope: Scope,
+    /// Is set within the operand of `@field:`.
+    field_scope: Option<Scope>,
+    depth: usize,
+    clauses: usize,
+    patterns: usize,
+}
+
+impl Query {
+    pub fn parse(text: &[u8], options: &Options, definition: &Definition) -> Result<Query, Error> {
+        let language = options.language.unwrap_or(definition.language);
+        let default_scope = match &options.in_fields[..] {
+            [] => Scope::All,
+            names => Scope::of(names.iter().filter_map(|n| definition.field_named(n)).collect()),
+        };
+        let mut parser = Parser {
+            scanner: Scanner::new(text, options),
+            options,
+            definition,
+            query: Query { scorer: options.scorer(), language, ..Query::default() },
+            default_scope,
+            field_scope: None,
+            depth: 0,
+            clauses: 0,
+            patterns: 0,
+        };
+        let mut operands = vec![parser.whole()?.unwrap_or_default()];
+        for (name, filter) in &options.filters {
+            parser.count_clause()?;
+            operands.push(parser.filter_node(name, filter.clone())?);
+        }
+        let root = intersection(operands, Nearness::default()).unwrap_or_default();
+        Ok(Query { root, ..parser.query })
+    }
+}
+
+impl Parser<'_> {
+    fn whole(&mut self) -> Parsed {
+        let text = self.scanner.skip_separators();
+        if text.is_empty() {
+            return Ok(None);
+        }
+        let root = self.expression()?;
+        if self.scanner.take("=>") {
+            self.query.knn = Some(self.knn()?);
+        } else if self.options.is_dialect_1() && text == b"(*)" {
+            // Redis refuses this query, and libraries tell the dialects apart by that.
+            return Err(self.scanner.syntax_error());
+        }
+        if !self.scanner.skip_separators().is_empty() {
+            return Err(self.scanner.syntax_error());
+        }
+        self.check_distance_names()?;
+        Ok(root)
+    }
+
+    fn expression(&mut self) -> Parsed {
+        if self.options.is_dialect_1() {
+            self.sequence(|parser| parser.alternatives(Self::operand))
+        } else {
+            self.alternatives(|parser| parser.sequence(Self::operand))
+        }
+    }
+
+    fn alternatives(&mut self, operand: fn(&mut Self) -> Parsed) -> Parsed {
+        let mut operands = Vec::new();
+        loop {
+            operands.extend(operand(self)?);
+            self.scanner.skip_separators();
+            if !self.scanner.take("|") {
+                return Ok(union(operands));
+            }
+        }
+    }
+
+    fn sequence(&mut self, operand: fn(&mut Self) -> Parsed) -> Parsed {
+        let mut operands = Vec::new();
+        loop {
+            operands.extend(operand(self)?);
+            if let [] | [b')' | b'|' | b'=', ..] = self.scanner.skip_separators() {
+                return Ok(intersection(operands, self.options.nearness));
+            }
+        }
+    }
+
+    /// Each recursion of the parser passes this function.
+    fn operand(&mut self) -> Parsed {
+        self.depth += 1;
+        check_limit(self.depth, DEPTH_MAX, "levels")?;
+        let node = match self.scanner.skip_separators() {
+            [b'-', ..] => self.unary(Node::Not),
+            [b'~', ..] => self.unary(Node::Optional),
+            [b'(', ..] => self.group(),
+            [b'@', ..] => self.field_clause(),
+            _ => self.leaf(),
+        }?;
+        self.depth -= 1;
+        self.with_attributes(node)
+    }
+
+    fn unary(&mut self, operator: fn(Box<Node>) -> Node) -> Parsed {
+        self.count_clause()?;
+        self.scanner.advance(1);
+        Ok(self.operand()?.map(Box::new).map(operator))
+    }
+
+    fn group(&mut self) -> Parsed {
+        self.scanner.advance(1);
+        let node = self.expression()?;
+        self.scanner.expect(")")?;
+        Ok(node)
+    }
+
+    fn field_clause(&mut self) -> Parsed {
+        self.count_clause()?;
+        if self.field_scope.is_some() && !self.options.is_dialect_1() {
+            return Err(self.scanner.syntax_error());
+        }
+        let name = self.field_name()?;
+        if let Some(node) = self.filter(&name)? {
+            return Ok(Some(node));
+        }
+        let scope = self.text_fields(&name)?;
+        let outer = self.field_scope.replace(scope);
+        let mut operands = Vec::from_iter(self.operand()?);
+        while self.options.is_dialect_1() && self.take_bar_before_text() {
+            operands.extend(self.operand()?);
+        }
+        self.field_scope = outer;
+        Ok(union(operands))
+    }
+
+    pub fn field_name(&mut self) -> Result<Vec<u8>, Error> {
+        self.scanner.expect("@")?;
+        self.scanner.word()
+    }
+
+    /// Reads the rest of `@first|second:`.
+    fn text_fields(&mut self, first: &[u8]) -> Result<Scope, Error> {
+        let mut fields = Vec::from_iter(self.find_field(first, "TEXT")?);
+        while self.scanner.take("|") {
+            self.count_clause()?;
+            self.scanner.take("@");
+            let name = self.scanner.word()?;
+            fields.extend(self.find_field(&name, "TEXT")?);
+        }
+        self.scanner.expect(":")?;
+        fields.retain(|&field| self.default_scope.contains(field));
+        Ok(Scope::of(fields))
+    }
+
+    fn take_bar_before_text(&mut self) -> bool {
+        let mut ahead = self.scanner;
+        ahead.take("|") && (ahead.take("\"") || is_at_term(ahead)) && self.scanner.take("|")
+    }
+
+    fn leaf(&mut self) -> Parsed {
+        if self.scanner.take_all(&["ismissing", "("]) {
+            self.count_clause()?;
+            let name = self.field_name()?;
+            self.scanner.expect(")")?;
+            return self.filter_node(&name, Filter::Missing).map(Some);
+        }
+        if !is_at_term(self.scanner) && self.field_scope.is_none() && self.scanner.take("*") {
+            self.count_clause()?;
+            return Ok(Some(Node::All));
+        }
+        let is_run = self.options.is_dialect_1() && is_at_term(self.scanner);
+        let mut operands = Vec::from_iter(self.term()?);
+        while is_run && is_at_term(self.scanner) {
+            operands.extend(self.term()?);
+        }
+        Ok(intersection(operands, self.options.nearness))
+    }
+
+    /// Reads a word, a phrase or a pattern.
+    fn term(&mut self) -> Parsed {
+        if self.scanner.skip_separators().starts_with(b"%") {
+            return self.fuzzy();
+        }
+        if let Some(wildcard) = self.scanner.wildcard()? {
+            return self.pattern(Pattern::wildcard(&fold(wildcard))?);
+        }
+        let star_before = self.scanner.take_adjacent("*");
+        let quoted = self.scanner.quoted();
+        let word = match quoted {
+            Some(content) => text::unescape(content),
+            None => self.scanner.word_or_param()?,
+        };
+        let star_after = self.scanner.take_adjacent("*");
+        if star_before || star_after {
+            self.pattern(Pattern::affix(star_before, &fold(&word), star_after)?)
+        } else if word.is_empty() {
+            self.check_indexes_empty(self.scope())?;
+            self.word(b"", false)
+        } else if let Some(content) = quoted {
+            self.phrase(content)
+        } else {
+            self.word_with_synonyms(&fold(&word))
+        }
+    }
+
+    fn fuzzy(&mut self) -> Parsed {
+        let mut distance = 0;
+        while distance < 3 && self.scanner.take("%") {
+            distance += 1;
+        }
+        let word = self.scanner.word_or_param()?;
+        (0..distance).try_for_each(|_| self.scanner.expect("%"))?;
+        self.pattern(Pattern::fuzzy(&fold(&word), distance)?)
+    }
+
+    fn pattern(&mut self, pattern: Pattern) -> Parsed {
+        self.count_pattern()?;
+        self.query.patterns.push((pattern, self.scope().clone()));
+        Ok(Some(Node::Pattern(self.query.patterns.len() - 1)))
+    }
+
+    fn phrase(&mut self, content: &[u8]) -> Parsed {
+        let mut operands = Vec::new();
+        for word in text::words(content) {
+            operands.extend(self.word(&text::term_of(&content[word]), false)?);
+        }
+        Ok(intersection(operands, Nearness { slop: Some(0), in_order: true }))
+    }
+
+    fn word_with_synonyms(&mut self, term: &[u8]) -> Parsed {
+        if self.options.is_verbatim {
+            return self.word(term, false);
+        }
+        let mut operands = Vec::from_iter(self.word(term, true)?);
+        for synonym in self.definition.synonyms.of(term) {
+            operands.extend(self.word(synonym, false)?);
+        }
+        Ok(union(operands))
+    }
+
+    fn word(&mut self, term: &[u8], is_stemmed: bool) -> Parsed {
+        self.count_clause()?;
+        if !self.options.keeps_stop_words && self.definition.stop_words.contains(term) {
+            return Ok(None);
+        }
+        let stem =
+            is_stemmed.then(|| self.query.language.stem(term).unwrap_or_else(|| term.into()));
+        self.query.words.push(Word { term: term.into(), stem, scope: self.scope().clone() });
+        Ok(Some(Node::Word(self.query.words.len() - 1)))
+    }
+
+    fn scope(&self) -> &Scope {
+        self.field_scope.as_ref().unwrap_or(&self.default_scope)
+    }
+
+    /// Returns `None` if no document can match in the field. Dialect 1 takes a wrong name that way.
+    pub fn find_field(&self, name: &[u8], kind: &str) -> Result<Option<usize>, Error> {
+        match self.required_field(name, kind) {
+            Ok(field) => Ok((!self.has_flag(field, FieldFlags::NOINDEX)).then_some(field)),
+            Err(_) if self.options.is_dialect_1() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub fn required_field(&self, name: &[u8], kind: &str) -> Result<usize, Error> {
+        let field = self.known_field(name)?;
+        if self.definition.fields[field].kind.keyword() != kind {
+            return Err(self
+                .scanner
+                .error_near(&format!("Syntax error: Expected a {kind} field"), name));
+        }
+        Ok(field)
+    }
+
+    pub fn known_field(&self, name: &[u8]) -> Result<usize, Error> {
+        let field = self.definition.field_named(name);
+        field.ok_or_else(|| self.scanner.error_near("Unknown field", name))
+    }
+
+    pub fn has_flag(&self, field: usize, flag: FieldFlags) -> bool {
+        self.definition.fields[field].flags.contains(flag)
+    }
+
+    pub fn check_indexes_empty(&self, scope: &Scope) -> Result<(), Error> {
+        let Scope::Only(fields) = scope else { return Ok(()) };
+        if fields.iter().any(|&field| self.has_flag(field, FieldFlags::INDEXEMPTY)) {
+            return Ok(());
+        }
+        Err(error("Use `INDEXEMPTY` in field creation in order to index and query empty strings"))
+    }
+
+    pub fn count_clause(&mut self) -> Result<(), Error> {
+        self.clauses += 1;
+        check_limit(self.clauses, CLAUSES_MAX, "clauses")
+    }
+
+    pub fn count_pattern(&mut self) -> Result<(), Error> {
+        self.patterns += 1;
+        check_limit(self.patterns, PATTERNS_MAX, "patterns")
+    }
+}
+
+pub(super) fn check_limit(count: usize, max: usize, things: &str) -> Result<(), Error> {
+    if count > max {
+        return Err(error(format_args!("A query is limited to {max} {things}")));
+    }
+    Ok(())
+}
+
+/// Whether a word or a pattern comes next.
+fn is_at_term(mut ahead: Scanner<'_>) -> bool {
+    match ahead.skip_separators() {
+        [b'%' | b'$', ..] | [b'*', b'$' | b'"', ..] => true,
+        [b'*', word @ ..] => word_length(word) > 0,
+        word => word_length(word) > 0 && !ahead.take_all(&["ismissing", "("]),
+    }
+}
+
+fn union(mut operands: Vec<Node>) -> Option<Node> {
+    if operands.len() > 1 { Some(Node::Or(operands)) } else { operands.pop() }
+}
+
+fn intersection(mut operands: Vec<Node>, nearness: Nearness) -> Option<Node> {
+    if operands.len() > 1 { Some(Node::And(operands, nearness)) } else { operands.pop() }
+}

@@ -1,0 +1,176 @@
+//! Turns text into terms. A term is a word in lower case and without escapes. Documents and queries
+//! use the same rules. Text need not be valid UTF-8.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Range, RangeInclusive};
+
+use base::resp::Error;
+use frostem::{Algorithm, Stemmer};
+
+use super::arguments::{error, keyword};
+
+/// Terms of other lengths have no stem. The lower end is the default of Redis's MINSTEMLEN.
+const STEMMED_BYTES: RangeInclusive<usize> = 4..=128;
+
+pub fn is_word_byte(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
+}
+
+/// Returns the length of the word at the beginning of `text`, which may be 0. A backslash makes the
+/// next byte a part of the word.
+pub fn word_length(text: &[u8]) -> usize {
+    let mut rest = text;
+    loop {
+        rest = match rest {
+            [byte, after @ ..] if is_word_byte(*byte) => after,
+            [b'\\', _, after @ ..] => after,
+            _ => return text.len() - rest.len(),
+        };
+    }
+}
+
+/// Yields the place of each word.
+pub fn words(text: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut next = 0;
+    std::iter::from_fn(move || {
+        while next < text.len() {
+            let word = next..next + word_length(&text[next..]);
+            next = word.end + 1;
+            if !word.is_empty() {
+                return Some(word);
+            }
+        }
+        None
+    })
+}
+
+pub fn term_of(word: &[u8]) -> Cow<'_, [u8]> {
+    if word.contains(&b'\\') { fold(&unescape(word)).into_owned().into() } else { fold(word) }
+}
+
+pub fn unescape(text: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::with_capacity(text.len());
+    let mut bytes = text.iter().copied();
+    while let Some(byte) = bytes.next() {
+        plain.push(if byte == b'\\' { bytes.next().unwrap_or(byte) } else { byte });
+    }
+    plain
+}
+
+/// Converts to lower case by the rules of Unicode. Bytes that are not valid UTF-8 stay.
+pub fn fold(text: &[u8]) -> Cow<'_, [u8]> {
+    if text.is_ascii() {
+        let has_capitals = text.iter().any(u8::is_ascii_uppercase);
+        return if has_capitals { text.to_ascii_lowercase().into() } else { text.into() };
+    }
+    let mut folded = Vec::with_capacity(text.len());
+    for chunk in text.utf8_chunks() {
+        folded.extend_from_slice(chunk.valid().to_lowercase().as_bytes());
+        folded.extend_from_slice(chunk.invalid());
+    }
+    folded.into()
+}
+
+/// A position in [`Algorithm::all`]. It depends on the build, so it is never saved.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Language(pub(crate) u8);
+
+/// A set of languages, with one [`Language::bit`] for each.
+pub type Languages = u64;
+
+impl Default for Language {
+    fn default() -> Self {
+        Language::named(b"english").expect("the build has the English stemmer")
+    }
+}
+
+impl Language {
+    pub fn all() -> impl Iterator<Item = Language> {
+        (0..Algorithm::all().len() as u8).map(Language)
+    }
+
+    /// Finds a language by its English name, in any case.
+    pub fn named(name: &[u8]) -> Option<Language> {
+        Language::all().find(|language| name.eq_ignore_ascii_case(language.name().as_bytes()))
+    }
+
+    pub fn parse(name: &[u8]) -> Result<Language, Error> {
+        Language::named(name).ok_or_else(|| match &keyword(name)[..] {
+            "CHINESE" => error("The language Chinese is not supported"),
+            _ => error("Invalid language"),
+        })
+    }
+
+    pub fn name(self) -> &'static str {
+        Algorithm::all()[usize::from(self.0)].name()
+    }
+
+    pub fn bit(self) -> Languages {
+        1 << self.0
+    }
+
+    /// Returns the stem of a term, unless the term is its own stem.
+    pub fn stem(self, term: &[u8]) -> Option<Vec<u8>> {
+        if !STEMMED_BYTES.contains(&term.len()) {
+            return None;
+        }
+        let term = str::from_utf8(term).ok()?;
+        let stem = Stemmer::new(Algorithm::all()[usize::from(self.0)]).stem(term);
+        (stem != term && !stem.is_empty()).then(|| stem.into_owned().into_bytes())
+    }
+}
+
+/// Terms that documents and queries skip. They take no position in a phrase.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub enum StopWords {
+    #[default]
+    English,
+    Own(BTreeSet<Vec<u8>>),
+}
+
+impl StopWords {
+    pub fn of(words: &[&[u8]]) -> StopWords {
+        StopWords::Own(words.iter().map(|word| fold(word).into_owned()).collect())
+    }
+
+    #[rustfmt::skip]
+    pub fn contains(&self, term: &[u8]) -> bool {
+        match self {
+            StopWords::English => matches!(
+                term,
+                b"a" | b"an" | b"and" | b"are" | b"as" | b"at" | b"be" | b"but" | b"by" | b"for"
+                | b"if" | b"in" | b"into" | b"is" | b"it" | b"no" | b"not" | b"of" | b"on" | b"or"
+                | b"such" | b"that" | b"the" | b"their" | b"then" | b"there" | b"these" | b"they"
+                | b"this" | b"to" | b"was" | b"will" | b"with"
+            ),
+            StopWords::Own(words) => words.contains(term),
+        }
+    }
+}
+
+/// Named groups of terms that mean the same. Only queries use them, so a change needs no new scan.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Synonyms {
+    terms_by_group: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>,
+    groups_by_term: BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>>,
+}
+
+impl Synonyms {
+    pub fn add(&mut self, group: &[u8], word: &[u8]) {
+        let term = fold(word).into_owned();
+        self.terms_by_group.entry(group.into()).or_default().insert(term.clone());
+        self.groups_by_term.entry(term).or_default().insert(group.into());
+    }
+
+    pub fn groups_by_term(&self) -> &BTreeMap<Vec<u8>, BTreeSet<Vec<u8>>> {
+        &self.groups_by_term
+    }
+
+    /// Returns the other terms in the groups of `term`.
+    pub fn of(&self, term: &[u8]) -> BTreeSet<&[u8]> {
+        let groups = self.groups_by_term.get(term).into_iter().flatten();
+        let terms = groups.flat_map(|group| &self.terms_by_group[group]);
+        terms.map(Vec::as_slice).filter(|&other| other != term).collect()
+    }
+}

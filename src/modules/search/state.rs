@@ -1,0 +1,116 @@
+//! The module's state on a node, as the [`DerivedIndex`] that the node sees.
+
+use std::any::Any;
+
+use base::resp::Error;
+use node::clients::ClientId;
+use node::core::Core;
+use node::module::{Definition, DerivedIndex};
+use node::observe::sheet::Sheet;
+use storage::keyspace::Keyspace;
+use storage::keyspace::journal::Changes;
+use storage::rdb::writer::Extras;
+
+use crate::{Indexes, Queries, metrics, saving, shared_items};
+
+#[derive(Default)]
+pub struct SearchState {
+    pub indexes: Indexes,
+    pub queries: Queries,
+}
+
+/// Finds the module's state in a node.
+pub trait SearchAccess {
+    fn search(&self) -> &SearchState;
+    fn search_mut(&mut self) -> &mut SearchState;
+}
+
+impl SearchAccess for Core {
+    fn search(&self) -> &SearchState {
+        self.indexes.get()
+    }
+
+    fn search_mut(&mut self) -> &mut SearchState {
+        self.indexes.get_mut()
+    }
+}
+
+impl DerivedIndex for SearchState {
+    fn follow(&mut self, changes: &Changes, keyspace: &Keyspace) {
+        self.indexes.follow(changes, keyspace);
+    }
+
+    fn restart_backfill(&mut self) {
+        self.indexes.scan_again();
+    }
+
+    fn is_backfilling(&self) -> bool {
+        self.indexes.is_scanning()
+    }
+
+    fn is_behind(&self) -> bool {
+        self.indexes.is_behind()
+    }
+
+    fn is_idle(&self) -> bool {
+        self.indexes.is_unused() && !self.queries.has_work() && self.queries.garbage.is_empty()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.indexes.catalog().is_empty()
+    }
+
+    fn definitions(&self) -> Vec<Definition> {
+        let names = self.indexes.catalog().iter().map(|(name, _)| name);
+        names.map(|name| Definition { db: name.db, item: shared_items::item_name(name) }).collect()
+    }
+
+    fn remove(&mut self, definition: &Definition) {
+        let name = shared_items::catalog_name(&definition.item);
+        self.indexes.remove(&name.expect("this module has listed the definition"));
+    }
+
+    fn save(&self, extras: &mut Extras) {
+        saving::save(&self.indexes, extras);
+    }
+
+    fn load(&mut self, field: &[u8], value: &[u8]) -> Result<Option<usize>, Error> {
+        saving::load(&mut self.indexes, field, value)?;
+        Ok(self.indexes.catalog().last_db())
+    }
+
+    fn exchange(&mut self, other: &mut dyn DerivedIndex) {
+        let other: &mut SearchState =
+            (other as &mut dyn Any).downcast_mut().expect("the same type");
+        std::mem::swap(&mut self.indexes, &mut other.indexes);
+    }
+
+    fn replace(&mut self, other: Box<dyn DerivedIndex>) {
+        let other: Box<SearchState> = (other as Box<dyn Any>).downcast().expect("the same type");
+        self.indexes.replace(other.indexes);
+    }
+
+    fn forget_client(&mut self, client: ClientId) {
+        self.queries.forget(client.0);
+    }
+
+    fn cron(&mut self, now_ms: u64) {
+        self.queries.expire_cursors(&self.indexes, now_ms);
+    }
+
+    fn query_bytes(&self) -> usize {
+        self.queries.heap_bytes()
+    }
+
+    fn bytes_of_key(&self, db: usize, key: &[u8]) -> usize {
+        self.indexes.of_key(db, key).map(|index| index.bytes_for(key)).sum()
+    }
+
+    fn cost_of_write(&self, db: usize, key: &[u8]) -> u64 {
+        self.indexes.of_key(db, key).map(|index| index.commands_per_write()).sum()
+    }
+
+    fn write_metrics(&self, keyspace: &Keyspace, shows_names: bool, sheet: &mut Sheet) {
+        metrics::write(self, keyspace, shows_names, sheet);
+    }
+}

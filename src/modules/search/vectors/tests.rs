@@ -1,0 +1,304 @@
+//! Compares indexes with a scan of the true vectors.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use base::io::worker::block_until;
+use base::resp::{Cursor, Error, OwnedArgs};
+use base::rng::Rng;
+use proptest::prelude::*;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::*;
+use crate::work::Allowance;
+use crate::{DocId, DocSet};
+
+const COUNT: DocId = 1200;
+const ELEMENTS: [&str; 6] = ["FLOAT32", "FLOAT64", "FLOAT16", "BFLOAT16", "INT8", "UINT8"];
+
+fn parse(line: &str) -> Result<Spec, Error> {
+    let args = OwnedArgs::from_parts(line.split(' ').map(str::as_bytes));
+    Spec::parse(&mut Cursor::new(args.args(), 0))
+}
+
+fn spec(element: &str, dimensions: usize, metric: &str) -> Spec {
+    let rest = "M 6 EF_CONSTRUCTION 16";
+    parse(&format!("HNSW 10 TYPE {element} DIM {dimensions} DISTANCE_METRIC {metric} {rest}"))
+        .unwrap()
+}
+
+fn uniform(rng: &mut Rng) -> f64 {
+    rng.below(1 << 50) as f64 / (1_u64 << 49) as f64 - 1.0
+}
+
+struct Field {
+    index: VectorIndex,
+    linker: Linker,
+    blobs: BTreeMap<DocId, Vec<u8>>,
+    rng: Rng,
+    /// Changes the number of a dimension.
+    distort: fn(usize, f64) -> f64,
+}
+
+impl Field {
+    fn new(dimensions: usize, metric: &str, distort: fn(usize, f64) -> f64) -> Field {
+        let index = VectorIndex::new(&spec("FLOAT32", dimensions, metric));
+        let (linker, blobs, rng) = (Linker::default(), BTreeMap::new(), Rng::seeded(1));
+        let mut field = Field { index, linker, blobs, rng, distort };
+        field.replace(0..COUNT);
+        field.settle();
+        field
+    }
+
+    fn plain() -> Field {
+        Field::new(3, "L2", |_, x| x)
+    }
+
+    /// Only four numbers are independent, so that a cheap graph is good enough.
+    fn blob(&mut self) -> Vec<u8> {
+        let (numbers, spec) = ([(); 4].map(|()| uniform(&mut self.rng)), &self.index.spec);
+        spec.encode((0..spec.dimensions).map(|i| (self.distort)(i, numbers[i % 4]))).unwrap()
+    }
+
+    fn set(&mut self, id: DocId, blob: Vec<u8>) {
+        assert_eq!(self.index.set(id, &[&blob]), self.blobs.get(&id) != Some(&blob));
+        self.blobs.insert(id, blob);
+    }
+
+    fn remove(&mut self, id: DocId) {
+        self.index.remove(id);
+        self.blobs.remove(&id);
+    }
+
+    fn replace(&mut self, ids: Range<DocId>) {
+        for id in ids {
+            let blob = self.blob();
+            self.set(id, blob);
+        }
+    }
+
+    fn settle(&mut self) {
+        block_until(|| {
+            self.index.poll(&mut self.linker, &mut Allowance::new(20_000));
+            self.index.backlog() == 0
+        });
+    }
+
+    fn finish(&self, mut walk: Walk, probe: &Probe, filter: Option<&DocSet>) -> DocSet {
+        loop {
+            if let Some(found) = walk.advance(&self.index, probe, filter, &mut Allowance::new(1)) {
+                assert!(found.iter().all(|id| self.blobs.contains_key(&id)));
+                return found;
+            }
+        }
+    }
+
+    fn nearest(&self, blob: &[u8], filter: Option<&DocSet>) -> DocSet {
+        let probe = Probe::new(&self.index, blob).unwrap();
+        self.finish(Walk::nearest(&self.index, 10, None), &probe, filter)
+    }
+
+    #[track_caller]
+    fn check_recall(&mut self) {
+        let mut hits = [0, 0];
+        for _ in 0..10 {
+            let blob = self.blob();
+            let probe = Probe::new(&self.index, &blob).unwrap();
+            let mut all =
+                Vec::from_iter(self.blobs.iter().map(|(&id, it)| (probe.distance(it), id)));
+            let radius = all.select_nth_unstable_by(9, |a, b| a.0.total_cmp(&b.0)).1.0;
+            let within = self.finish(Walk::within(&self.index, radius, None), &probe, None);
+            for (hits, found) in hits.iter_mut().zip([self.nearest(&blob, None), within]) {
+                assert!(found.len() < 200, "the graph was not used");
+                *hits += all[..10].iter().filter(|it| found.contains(it.1)).count();
+            }
+        }
+        assert!(hits[0] >= 95 && hits[1] >= 95, "{hits:?}");
+    }
+
+    fn chunks(&self) -> Vec<Vec<u8>> {
+        let mut image = self.index.image().unwrap();
+        std::iter::from_fn(|| image.next_chunk()).collect()
+    }
+
+    /// Returns whether all chunks were accepted.
+    fn restart(&mut self, chunks: &[Vec<u8>]) -> bool {
+        self.index = VectorIndex::new(&self.index.spec);
+        let refused = chunks.iter().filter(|chunk| self.index.load_chunk(chunk).is_err()).count();
+        self.blobs.iter().rev().for_each(|(&id, blob)| assert!(self.index.set(id, &[blob])));
+        self.index.end_load();
+        refused == 0
+    }
+}
+
+#[test]
+fn bad_definitions_and_vectors_are_refused() {
+    for (line, part) in [
+        ("TREE 0", "algorithm: Unknown argument"),
+        ("FLAT 3 DIM 2 M", "expected even number"),
+        ("FLAT 4 DIM 2", "Expected 2 parameters but got 1"),
+        ("FLAT 2 M 2", "FLAT index M: Unknown argument"),
+        ("HNSW 2 dim 0", "DIM: Value is outside"),
+        ("HNSW 2 EPSILON -1", "EPSILON: Value is outside"),
+        ("hnsw 4 type int8 dim 2", "without specifying DISTANCE_METRIC"),
+    ] {
+        assert!(parse(line).unwrap_err().to_string().contains(part), "{line}");
+    }
+    let spec = spec("INT8", 2, "IP");
+    assert_eq!(spec.info()[1], ("data_type", InfoValue::Text("INT8")));
+    assert_eq!(spec.encode([-128.0, 5.0].into_iter()).unwrap(), [128, 5]);
+    assert!(
+        spec.encode([128.0, 5.0].into_iter()).is_err() && spec.encode([1.0].into_iter()).is_err()
+    );
+    assert!(spec.check(b"abc").is_err() && Probe::new(&VectorIndex::new(&spec), b"a").is_err());
+}
+
+proptest! {
+    #[test]
+    fn a_bound_never_exceeds_the_distance(
+        element in prop::sample::select(&ELEMENTS),
+        metric in prop::sample::select(&["L2", "IP", "COSINE"]),
+        dimensions in 1..70_usize,
+        exponent in prop_oneof![-3..3, -50..50, -320..308],
+        seed: u64,
+    ) {
+        let (spec, mut rng) = (spec(element, dimensions, metric), Rng::seeded(seed));
+        let center = Vec::from_iter((0..dimensions).map(|_| uniform(&mut rng)));
+        let mut blobs = vec![vec![0; spec.blob_bytes()], vec![255; spec.blob_bytes()]];
+        for spread in [0.0, 1e-7, 1e-3, 0.1, 100.0, f64::NAN] {
+            let number = |x| (x + spread * uniform(&mut rng)) * 10_f64.powi(exponent);
+            blobs.push(match spec.encode(center.iter().map(number)) {
+                Ok(blob) if !spread.is_nan() => blob,
+                _ => (0..spec.blob_bytes()).map(|_| rng.next_u64() as u8).collect(),
+            });
+        }
+        let mut index = VectorIndex::new(&spec);
+        (0..).zip(&blobs).for_each(|(id, blob)| assert!(index.set(id, &[blob])));
+        for probe in blobs.iter().map(|blob| Probe::new(&index, blob).unwrap()) {
+            for (id, blob) in (0..).zip(&blobs) {
+                let (bound, distance) = (probe.lower_bound(&index, id), probe.distance(blob));
+                prop_assert!(bound.unwrap() <= distance, "{id}: {bound:?} > {distance}");
+            }
+        }
+    }
+}
+
+#[test]
+fn the_nearest_vector_of_a_document_gives_a_tight_bound() {
+    let spec = spec("FLOAT16", 20, "L2");
+    let [a, b, c] =
+        [0.0, 10.0, 30.0].map(|x| spec.encode((0..20).map(|i| x + f64::from(i))).unwrap());
+    let mut index = VectorIndex::new(&spec);
+    let probe = Probe::new(&index, &a).unwrap();
+    assert!(index.set(7, &[&c, &b, &c]) && !index.set(7, &[&b, &c]));
+    assert!((1900.0..=2000.0).contains(&probe.lower_bound(&index, 7).unwrap()));
+    assert!(index.set(7, &[&c]) && probe.lower_bound(&index, 7) > Some(17_000.0));
+    index.remove(7);
+    assert!(probe.lower_bound(&index, 7).is_none() && index.docs().is_empty());
+}
+
+#[test]
+fn recall_holds_where_eight_bits_are_too_few() {
+    Field::new(20, "COSINE", |i, x| x + 100.0 * i as f64).check_recall();
+    Field::new(20, "L2", |i, x| if i == 5 { 500.0 * x.signum() } else { x }).check_recall();
+}
+
+#[test]
+fn recall_holds_for_the_inner_product() {
+    Field::new(20, "IP", |_, x| x).check_recall();
+}
+
+#[test]
+fn changes_show_at_once() {
+    let mut field = Field::plain();
+    let blob = field.blob();
+    field.set(COUNT, vec![255; 12]);
+    (2000..4000).for_each(|id| field.set(id, blob.clone()));
+    assert_eq!(field.index.backlog(), 1);
+    assert!(field.nearest(&blob, None).contains_range(2000..4000));
+    field.settle();
+    let even = DocSet::from_iter((0..5000).step_by(2));
+    let found = field.nearest(&blob, Some(&even));
+    assert!(found.is_subset(&even) && (1000..1100).contains(&found.len()));
+    assert_eq!(field.nearest(&blob, Some(&[1, COUNT, 9999].into())), [1, COUNT].into());
+    (2000..4000).for_each(|id| field.remove(id));
+    assert!(field.nearest(&blob, None).max() < Some(COUNT));
+    field.set(5000, blob);
+    assert_eq!(field.index.backlog(), 0);
+    field.check_recall();
+}
+
+#[test]
+fn vectors_come_and_go_while_the_worker_runs() {
+    let mut field = Field::plain();
+    let pool = Vec::from_iter((0..40).map(|_| field.blob()));
+    for _ in 0..500 {
+        let (id, blob) = (field.rng.below(20) as DocId, &pool[field.rng.below(40) as usize]);
+        field.set(id, blob.clone());
+        field.index.poll(&mut field.linker, &mut Allowance::new(field.rng.below(400) as usize));
+        assert!(field.nearest(blob, None).contains(id));
+    }
+    field.settle();
+    let (links, regular) = (field.index.linking().unwrap().links(), &field.index.regular);
+    for node in 0..field.index.nodes.end() {
+        assert_eq!(links.contains(0, node), regular.contains(node));
+        assert_eq!(field.index.nodes.code(node).is_some(), regular.contains(node));
+    }
+}
+
+#[test]
+fn memory_stays_level_and_returns() {
+    let mut field = Field::plain();
+    let full = field.index.heap_bytes();
+    for first in (0..2 * COUNT).step_by(100) {
+        field.replace(first % COUNT..first % COUNT + 100);
+        field.settle();
+    }
+    field.check_recall();
+    assert!(field.index.heap_bytes() < full * 12 / 10);
+    (10..COUNT).for_each(|id| field.remove(id));
+    field.settle();
+    assert!(field.index.heap_bytes() < full / 20 && field.index.image().is_none());
+}
+
+#[test]
+fn an_older_image_spares_most_of_the_work() {
+    let mut field = Field::plain();
+    (500..550).for_each(|id| field.remove(id));
+    field.settle();
+    let chunks = field.chunks();
+    assert!(field.restart(&chunks) && field.chunks() == chunks);
+    let former = field.blobs[&0].clone();
+    field.replace(0..100);
+    assert!(field.restart(&chunks));
+    assert_eq!(field.index.backlog(), 201);
+    field.set(0, former.clone());
+    field.settle();
+    assert!(field.nearest(&former, None).contains(0) && field.index.dropped_graphs == 0);
+    field.check_recall();
+}
+
+#[test]
+fn a_damaged_image_leads_to_a_rebuild() {
+    let mut field = Field::plain();
+    let (chunks, seed) = (field.chunks(), image::seed(&field.index.spec));
+    let forged = |at: usize, word: u32, seed| {
+        let mut chunks = chunks.clone();
+        let (body, checksum) = chunks[1].split_last_chunk_mut().unwrap();
+        body[at..at + 4].copy_from_slice(&word.to_le_bytes());
+        *checksum = xxh3_64_with_seed(body, seed).to_le_bytes();
+        chunks
+    };
+    let (total, first, height, count, link) = (0, 4, 24, 25, 27);
+    let huge = [total, first, height, count, link].map(|at| forged(at, u32::MAX, seed));
+    for bad in huge.iter().chain(&[forged(link, 0, seed + 1), chunks[1..].to_vec()]) {
+        assert!(!field.restart(bad) && field.index.backlog() >= COUNT as usize);
+    }
+    assert!(field.restart(&chunks[..2]) && field.index.backlog() == COUNT as usize);
+    // Only the worker notices that a node links to itself.
+    let itself = u32::from_le_bytes(*chunks[1][first..].first_chunk().unwrap());
+    assert!(field.restart(&forged(link, itself, seed)));
+    field.settle();
+    assert_eq!(field.index.dropped_graphs, 1);
+    field.check_recall();
+}

@@ -1,0 +1,273 @@
+//! The elements of a set, and their graph.
+
+use std::fmt;
+use std::ops::{Bound, Range, RangeInclusive};
+use std::sync::Arc;
+
+use base::alloc::usable_size;
+use base::rng::Rng;
+use hnsw::{Graph, Links, Node, Pages, Shape, Space};
+use storage::data::prefetch::prefetch;
+
+use super::order::{Order, Place};
+use super::vector::{Format, Projection, Vector};
+
+pub const M_RANGE: RangeInclusive<usize> = 4..=4096;
+pub const EF_CONSTRUCTION: usize = 200;
+/// The processor notices by itself that a longer vector is read in order.
+const PREFETCH_BYTES_MAX: usize = 256;
+
+/// What the first VADD decides for a whole set.
+#[derive(Clone)]
+pub struct Settings {
+    pub format: Format,
+    pub m: usize,
+    pub projection: Option<Projection>,
+}
+
+#[derive(Clone, Copy)]
+pub struct Element<'a> {
+    pub name: &'a [u8],
+    pub vector: Vector<'a>,
+    /// Any bytes, usually a JSON object. Empty if the element has no attributes.
+    pub attributes: &'a [u8],
+}
+
+/// The elements by node and by name.
+#[derive(Clone)]
+pub struct Elements {
+    format: Format,
+    /// The vector, the length of the name, the name, and the attributes.
+    packed: Pages<Arc<[u8]>>,
+    packed_bytes: usize,
+    by_name: Order,
+    len: Node,
+    with_attributes: usize,
+}
+
+impl Elements {
+    pub fn new(format: Format) -> Elements {
+        let (packed, by_name) = Default::default();
+        Elements { format, packed, packed_bytes: 0, by_name, len: 0, with_attributes: 0 }
+    }
+
+    pub fn nodes(&self) -> Range<Node> {
+        0..self.len
+    }
+
+    pub fn with_attributes(&self) -> usize {
+        self.with_attributes
+    }
+
+    fn packed(&self, node: Node) -> &Arc<[u8]> {
+        self.packed.get(node).expect("the nodes have no gaps")
+    }
+
+    fn vector(&self, node: Node) -> Vector<'_> {
+        Vector(&self.packed(node)[..self.format.vector_bytes()])
+    }
+
+    pub fn at(&self, node: Node) -> Element<'_> {
+        let (vector, rest) = self.packed(node).split_at(self.format.vector_bytes());
+        let (name_len, rest) = rest.split_first_chunk().expect("a length follows the vector");
+        let (name, attributes) = rest.split_at(usize::from_le_bytes(*name_len));
+        Element { name, vector: Vector(vector), attributes }
+    }
+
+    pub fn find(&self, name: &[u8]) -> Option<Node> {
+        self.locate(name).1
+    }
+
+    /// Returns the place for a name, and its node if it has one.
+    fn locate(&self, name: &[u8]) -> (Place, Option<Node>) {
+        let place = self.by_name.find(|node| self.at(node).name < name);
+        (place, self.by_name.iter_from(place).next().filter(|&node| self.at(node).name == name))
+    }
+
+    /// The elements in the order of their names.
+    pub fn sorted_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = Element<'_>> {
+        let place = self.by_name.find(|node| match start {
+            Bound::Included(start) => self.at(node).name < start,
+            Bound::Excluded(start) => self.at(node).name <= start,
+            Bound::Unbounded => false,
+        });
+        self.by_name.iter_from(place).map(|node| self.at(node))
+    }
+
+    /// Appends the distance of each node from `vector`.
+    pub fn measure_from(&self, vector: Vector<'_>, nodes: &[Node], distances: &mut Vec<f64>) {
+        self.packed.prefetch(nodes);
+        for &node in nodes {
+            let lines = self.vector(node).0.chunks(64).take(PREFETCH_BYTES_MAX / 64);
+            lines.for_each(|line| prefetch(line.as_ptr()));
+        }
+        distances.extend(nodes.iter().map(|&node| self.format.distance(vector, self.vector(node))));
+    }
+
+    /// Gives the element the next node. Returns `None` if its name is in use.
+    pub fn push(&mut self, element: Element<'_>) -> Option<Node> {
+        let ((place, None), node) = (self.locate(element.name), self.len) else { return None };
+        self.put(node, self.pack(element));
+        self.by_name.splice(place, 0, &[node]);
+        self.len += 1;
+        Some(node)
+    }
+
+    /// Removes an element, and gives its node to the last element.
+    fn swap_remove(&mut self, node: Node) {
+        self.by_name.splice(self.locate(self.at(node).name).0, 1, &[]);
+        self.take(node);
+        self.len -= 1;
+        if node != self.len {
+            self.by_name.splice(self.locate(self.at(self.len).name).0, 1, &[node]);
+            let last = self.take(self.len);
+            self.put(node, last);
+        }
+    }
+
+    /// `None` keeps a part.
+    fn update(&mut self, node: Node, vector: Option<Vector<'_>>, attributes: Option<&[u8]>) {
+        let old = self.at(node);
+        let packed = self.pack(Element {
+            name: old.name,
+            vector: vector.unwrap_or(old.vector),
+            attributes: attributes.unwrap_or(old.attributes),
+        });
+        self.take(node);
+        self.put(node, packed);
+    }
+
+    fn pack(&self, Element { name, vector, attributes }: Element<'_>) -> Arc<[u8]> {
+        assert_eq!(vector.0.len(), self.format.vector_bytes());
+        [vector.0, &name.len().to_le_bytes(), name, attributes].concat().into()
+    }
+
+    fn put(&mut self, node: Node, packed: Arc<[u8]>) {
+        self.packed_bytes += shared_bytes(&packed);
+        assert!(self.packed.insert(node, packed).is_none());
+        self.with_attributes += usize::from(!self.at(node).attributes.is_empty());
+    }
+
+    fn take(&mut self, node: Node) -> Arc<[u8]> {
+        self.with_attributes -= usize::from(!self.at(node).attributes.is_empty());
+        self.packed_bytes -= shared_bytes(self.packed(node));
+        self.packed.remove(node).expect("the node was just read")
+    }
+}
+
+fn shared_bytes(bytes: &[u8]) -> usize {
+    usable_size(2 * size_of::<usize>() + bytes.len())
+}
+
+impl Space for Elements {
+    fn distance(&self, a: Node, b: Node) -> f64 {
+        self.format.distance(self.vector(a), self.vector(b))
+    }
+
+    fn measure(&self, from: Node, nodes: &[Node], distances: &mut Vec<f64>) {
+        self.measure_from(self.vector(from), nodes, distances);
+    }
+}
+
+#[derive(Clone)]
+pub struct VectorSet {
+    settings: Settings,
+    elements: Elements,
+    graph: Graph,
+    /// The number of insertions into the graph. It seeds the height of the next node.
+    insertions: u64,
+}
+
+impl VectorSet {
+    pub fn new(settings: Settings) -> VectorSet {
+        let elements = Elements::new(settings.format);
+        VectorSet::of_parts(settings, elements, Links::default()).expect("there are no links")
+    }
+
+    /// `links` must have the same nodes as `elements`. Returns `None` if a link is invalid.
+    pub fn of_parts(settings: Settings, elements: Elements, links: Links) -> Option<VectorSet> {
+        let shape = Shape { m: settings.m, ef_construction: EF_CONSTRUCTION };
+        let (mut graph, insertions) = (Graph::new(shape, links), elements.len.into());
+        let is_valid = elements.nodes().all(|node| graph.adopt(node));
+        is_valid.then_some(VectorSet { settings, elements, graph, insertions })
+    }
+
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    pub fn elements(&self) -> &Elements {
+        &self.elements
+    }
+
+    pub fn graph(&self) -> &Graph {
+        &self.graph
+    }
+
+    pub fn insertions(&self) -> u64 {
+        self.insertions
+    }
+
+    pub fn len(&self) -> usize {
+        self.elements.len as usize
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        let Elements { packed, packed_bytes, by_name, .. } = &self.elements;
+        let matrix = self.settings.projection.as_ref().map_or(0, |it| shared_bytes(&it.matrix));
+        packed.heap_bytes() + packed_bytes + by_name.heap_bytes() + self.graph.heap_bytes() + matrix
+    }
+
+    /// Returns whether the name is new. Without `attributes`, an old element keeps its own.
+    pub fn add(
+        &mut self,
+        name: &[u8],
+        vector: Vector<'_>,
+        attributes: Option<&[u8]>,
+        ef: usize,
+    ) -> bool {
+        let element = Element { name, vector, attributes: attributes.unwrap_or_default() };
+        if let Some(node) = self.elements.push(element) {
+            self.link(node, ef);
+            return true;
+        }
+        let node = self.elements.find(name).expect("the name is in use");
+        let has_moved = self.elements.vector(node).body() != vector.body();
+        self.elements.update(node, Some(vector), attributes);
+        if has_moved {
+            self.graph.remove(&self.elements, node);
+            self.link(node, ef);
+        }
+        false
+    }
+
+    fn link(&mut self, node: Node, ef: usize) {
+        self.insertions += 1;
+        self.graph.set_ef_construction(ef);
+        self.graph.insert(&self.elements, node, Rng::seeded(self.insertions).next_u64());
+    }
+
+    /// Returns whether the element exists.
+    pub fn set_attributes(&mut self, name: &[u8], attributes: &[u8]) -> bool {
+        let Some(node) = self.elements.find(name) else { return false };
+        self.elements.update(node, None, Some(attributes));
+        true
+    }
+
+    /// Returns whether the element has existed.
+    pub fn remove(&mut self, name: &[u8]) -> bool {
+        let Some(node) = self.elements.find(name) else { return false };
+        self.graph.remove(&self.elements, node);
+        self.elements.swap_remove(node);
+        if node != self.elements.len {
+            self.graph.renumber(self.elements.len, node);
+        }
+        true
+    }
+}
+
+impl fmt::Debug for VectorSet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} vectors in {:?}", self.len(), self.settings.format)
+    }
+}

@@ -1,0 +1,190 @@
+//! VADD, VREM and VSETATTR. As in Redis, they have no keyspace events of their own.
+
+use base::resp::cursor::Keyword;
+use base::resp::{Cursor, Error};
+use node::dispatch::Context;
+use node::module::values::{store, write};
+use storage::keyspace::{Free, Key};
+
+use super::set::{EF_CONSTRUCTION, M_RANGE, Settings, VectorSet};
+use super::vector::{Format, Projection, Quantization, Vector};
+use super::{EF_RANGE, VECTOR, invalid, parse_count, parse_dimensions, parse_numbers};
+use super::{wrong_dimensions, wrong_inputs};
+
+/// Without this limit, a request of 256 kB could ask for a matrix of 16 GB.
+const MATRIX_NUMBERS_MAX: usize = 1 << 24;
+
+#[derive(Clone, Copy)]
+enum AddOption {
+    Cas,
+    Quantization(Quantization),
+    Ef,
+    M,
+    Attributes,
+    Matrix,
+}
+
+const OPTIONS: &[Keyword<AddOption>] = &[
+    ("CAS", 0, AddOption::Cas),
+    ("NOQUANT", 0, AddOption::Quantization(Quantization::Float)),
+    ("Q8", 0, AddOption::Quantization(Quantization::Byte)),
+    ("BIN", 0, AddOption::Quantization(Quantization::Bit)),
+    ("EF", 1, AddOption::Ef),
+    ("M", 1, AddOption::M),
+    ("SETATTR", 1, AddOption::Attributes),
+    ("MATRIX", 1, AddOption::Matrix),
+];
+
+enum Input<'a> {
+    Numbers(Vec<f32>),
+    /// The bytes of a [`Vector`], after projection and quantization.
+    Stored(&'a [u8]),
+}
+
+/// The arguments of VADD.
+struct Addition<'a> {
+    /// The dimensions before and after REDUCE.
+    inputs: usize,
+    reduced: Option<usize>,
+    input: Input<'a>,
+    name: &'a [u8],
+    quantization: Quantization,
+    ef: usize,
+    m: usize,
+    attributes: Option<&'a [u8]>,
+    /// The projection for a new set.
+    matrix: Option<&'a [u8]>,
+}
+
+impl<'a> Addition<'a> {
+    fn parse(mut cursor: Cursor<'a>) -> Result<Self, Error> {
+        let reduced =
+            cursor.take_word("REDUCE").then(|| parse_dimensions(&mut cursor)).transpose()?;
+        let (inputs, input) = if cursor.take_word("STORED") {
+            (parse_dimensions(&mut cursor)?, Input::Stored(cursor.required()?))
+        } else {
+            let numbers = parse_numbers(&mut cursor)?;
+            (numbers.len(), Input::Numbers(numbers))
+        };
+        if reduced > Some(inputs) {
+            return Err(invalid(VECTOR));
+        }
+        let mut addition = Addition {
+            inputs,
+            reduced,
+            input,
+            name: cursor.next().ok_or(Error::WrongArity("vadd".into()))?,
+            quantization: Quantization::Byte,
+            ef: EF_CONSTRUCTION,
+            m: 16,
+            attributes: None,
+            matrix: None,
+        };
+        for option in cursor.options(OPTIONS) {
+            let (option, mut value) = option.map_err(|_| invalid("option after element"))?;
+            match option {
+                AddOption::Cas => {}
+                AddOption::Quantization(quantization) => addition.quantization = quantization,
+                AddOption::Ef => addition.ef = parse_count(&mut value, EF_RANGE, "EF")?,
+                AddOption::M => addition.m = parse_count(&mut value, M_RANGE, "M")?,
+                AddOption::Attributes => addition.attributes = value.next(),
+                AddOption::Matrix => addition.matrix = value.next(),
+            }
+        }
+        Ok(addition)
+    }
+
+    fn new_settings(&self, replays: bool) -> Result<Settings, Error> {
+        let Addition { inputs, quantization, m, .. } = *self;
+        let projection = match (self.reduced, self.matrix) {
+            (None, None) => None,
+            (Some(outputs), None) if inputs * outputs > MATRIX_NUMBERS_MAX && !replays => {
+                return Err(Error::err("the matrix for REDUCE is too big"));
+            }
+            (Some(outputs), None) => Some(Projection::standard(inputs, outputs)),
+            (outputs, Some(matrix)) => {
+                let projection = outputs.and_then(|it| Projection::of_matrix(inputs, it, matrix));
+                Some(projection.ok_or_else(|| invalid("MATRIX"))?)
+            }
+        };
+        let format = Format { quantization, dimensions: self.reduced.unwrap_or(inputs) };
+        Ok(Settings { format, m, projection })
+    }
+
+    fn check(&self, Settings { format, m, projection }: &Settings) -> Result<(), Error> {
+        let mismatch =
+            |what| Error::err(format_args!("asked {what} mismatch with existing vector set"));
+        let dimensions = if projection.is_some() { self.reduced } else { Some(self.inputs) };
+        Err(match projection {
+            _ if self.quantization != format.quantization => mismatch("quantization"),
+            _ if self.m != *m => mismatch("M value"),
+            _ if dimensions != Some(format.dimensions) => {
+                wrong_dimensions(self.inputs, format.dimensions)
+            }
+            None if self.reduced.is_some() => {
+                Error::err("cannot add projection to existing set without projection")
+            }
+            Some(it) if it.inputs != self.inputs => wrong_inputs(self.inputs, it.inputs),
+            _ => return Ok(()),
+        })
+    }
+
+    /// Returns whether the element is new.
+    fn apply(&self, set: &mut VectorSet) -> Result<bool, Error> {
+        self.check(set.settings())?;
+        let Settings { format, projection, .. } = set.settings();
+        let vector = match (&self.input, projection) {
+            (Input::Numbers(numbers), None) => format.encode(numbers),
+            (Input::Numbers(numbers), Some(it)) => format.encode(&it.apply(numbers)),
+            (Input::Stored(bytes), _) => {
+                format.check(bytes).ok_or_else(|| invalid(VECTOR))?.0.into()
+            }
+        };
+        Ok(set.add(self.name, Vector(&vector), self.attributes, self.ef))
+    }
+}
+
+pub fn add(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (key, addition) = (ctx.key(1), Addition::parse(ctx.cursor(2))?);
+    let is_new = match write(&mut ctx.core.keyspace, ctx.client.db, &key)? {
+        Some(set) => addition.apply(set)?,
+        None => {
+            let mut set = VectorSet::new(addition.new_settings(ctx.client.replays())?);
+            addition.apply(&mut set)?;
+            store(ctx, &key, Box::new(set));
+            true
+        }
+    };
+    changed(ctx, &key);
+    ctx.client.reply.boolean(is_new);
+    Ok(())
+}
+
+pub fn remove(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let name = ctx.args.at(2);
+    edit(ctx, &|set| set.remove(name))
+}
+
+pub fn set_attributes(ctx: &mut Context<'_>) -> Result<(), Error> {
+    let (name, attributes) = (ctx.args.at(2), ctx.args.at(3));
+    edit(ctx, &|set| set.set_attributes(name, attributes))
+}
+
+/// `change` returns whether it has found its element, which is also the reply.
+fn edit(ctx: &mut Context<'_>, change: &dyn Fn(&mut VectorSet) -> bool) -> Result<(), Error> {
+    let (key, db) = (ctx.key(1), ctx.client.db);
+    let mut set = write(&mut ctx.core.keyspace, db, &key)?;
+    let is_found = set.as_deref_mut().is_some_and(change);
+    if set.is_some_and(|set| set.len() == 0) {
+        ctx.core.keyspace.remove(db, &key, Free::Now);
+    }
+    if is_found {
+        changed(ctx, &key);
+    }
+    ctx.client.reply.boolean(is_found);
+    Ok(())
+}
+
+fn changed(ctx: &mut Context<'_>, key: &Key<'_>) {
+    ctx.core.keyspace.report_edit(ctx.client.db, key, None, 1);
+}

@@ -1,0 +1,309 @@
+//! Derived indexes: the state of a module that is computed from the keys.
+//!
+//! Only the *definitions* of an index are primary data. On a single node they travel through the
+//! log as commands, and in a cluster they are shared items. Each node builds the contents by
+//! itself, from a backfill of the existing keys and from the journal of changes.
+
+use std::any::Any;
+use std::time::Duration;
+
+use base::resp::{Error, OwnedArgs};
+use cluster::shared::{Text, Value};
+use storage::keyspace::Keyspace;
+use storage::keyspace::journal::Changes;
+use storage::rdb::writer::Extras;
+
+use crate::clients::{Client, ClientId};
+use crate::core::Core;
+use crate::dispatch::execute::Request;
+use crate::dispatch::{Context, Table, sharing};
+use crate::observe::sheet::Sheet;
+
+/// All indexes of one module on one node, together with the queries that run on them.
+pub trait DerivedIndex: Any + Send {
+    // ---- following the keys
+
+    /// Applies the changes of a command. It runs before the next command, so that a query sees
+    /// every acknowledged write. The journal is on only while [`DerivedIndex::is_empty`] is false.
+    fn follow(&mut self, changes: &Changes, keyspace: &Keyspace);
+
+    /// Starts a new backfill, because keys are about to arrive that the journal does not list.
+    fn restart_backfill(&mut self);
+
+    /// Whether some index has not seen all keys yet. The node is not ready meanwhile.
+    fn is_backfilling(&self) -> bool;
+
+    /// Whether background work lags so far that [`IndexHooks::write_must_wait`] must be asked. The
+    /// answer may change only in [`DerivedIndex::follow`] and in [`IndexHooks::poll`].
+    fn is_behind(&self) -> bool;
+
+    /// Whether [`IndexHooks::poll`] has nothing to do. The event loop asks in every turn.
+    fn is_idle(&self) -> bool;
+
+    // ---- definitions
+
+    /// Whether nothing is defined.
+    fn is_empty(&self) -> bool;
+
+    /// Lists all definitions.
+    fn definitions(&self) -> Vec<Definition>;
+
+    /// Removes a definition that [`DerivedIndex::definitions`] has listed, with its contents.
+    fn remove(&mut self, definition: &Definition);
+
+    // ---- snapshots
+
+    /// Adds the definitions, and any contents that are worth saving, to a snapshot that begins now.
+    fn save(&self, extras: &mut Extras);
+
+    /// Takes an AUX field of a snapshot, and ignores fields that are not its own. Returns the
+    /// highest database that has a definition now.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the field holds an invalid definition.
+    fn load(&mut self, field: &[u8], value: &[u8]) -> Result<Option<usize>, Error>;
+
+    /// Swaps the indexes with those of `other`, which has the same type. Queries stay. A replica
+    /// does this around each slice of a full sync during which it still serves its old data.
+    fn exchange(&mut self, other: &mut dyn DerivedIndex);
+
+    /// Drops all indexes, and takes those of `other`, which has the same type.
+    fn replace(&mut self, other: Box<dyn DerivedIndex>);
+
+    // ---- queries
+
+    /// Drops the state of a paused command that will not run again.
+    fn forget_client(&mut self, client: ClientId);
+
+    /// Periodic work, such as the expiry of cursors. `now_ms` is on the monotonic clock.
+    fn cron(&mut self, now_ms: u64);
+
+    // ---- accounting
+
+    /// The memory of paused queries, in bytes. It is freed soon, so no key is evicted for it.
+    fn query_bytes(&self) -> usize;
+
+    /// Estimates the index memory of one key, in bytes, for balancing slots.
+    fn bytes_of_key(&self, db: usize, key: &[u8]) -> usize;
+
+    /// Estimates the cost of indexing one write of the key, in ordinary commands.
+    fn cost_of_write(&self, db: usize, key: &[u8]) -> u64;
+
+    /// Writes Prometheus metrics. They may contain the names of indexes only with `shows_names`.
+    fn write_metrics(&self, keyspace: &Keyspace, shows_names: bool, sheet: &mut Sheet);
+}
+
+/// The functions of a derived index that need the whole node, or no node at all.
+pub struct IndexHooks {
+    /// Creates the state for a new node.
+    pub create: fn() -> Box<dyn DerivedIndex>,
+    /// Does the work of one turn: paused queries and backfills. Returns whether postponed writers
+    /// may go on.
+    pub poll: fn(&mut Core, &'static Table) -> bool,
+    /// How long the event loop may sleep before it must call `poll` again.
+    pub sleep_limit: fn(&Core) -> Duration,
+    /// Whether a request must be postponed until the background work has caught up.
+    pub write_must_wait: fn(&Core, &Client, &Request<'_>) -> bool,
+    /// In a cluster, makes the definitions equal to the shared items.
+    pub follow_shared_items: fn(&mut Core),
+    /// Reads a definition from an AUX field, for the restore of a backup. Returns `None` for other
+    /// fields.
+    pub read_definition: ReadDefinition,
+    /// The command without arguments that lists the indexes of a database. A restore uses it to
+    /// check its target, and only users who may run it see index names in the metrics.
+    pub list_command: &'static str,
+}
+
+type ReadDefinition = fn(field: &[u8], value: &[u8]) -> Option<Result<SavedDefinition, Error>>;
+
+/// Identifies a definition.
+pub struct Definition {
+    pub db: usize,
+    /// The name of its shared item in a cluster.
+    pub item: Text,
+}
+
+/// A definition from a snapshot.
+pub struct SavedDefinition {
+    pub db: usize,
+    /// Definitions are created in ascending order of this number, because they may refer to others.
+    pub rank: u8,
+    /// Unique among the definitions with the same database and rank.
+    pub name: Vec<u8>,
+    /// The commands that create it.
+    pub commands: Vec<OwnedArgs>,
+}
+
+/// Returns the hooks of all modules that have a derived index.
+pub fn index_hooks() -> impl Iterator<Item = &'static IndexHooks> {
+    super::all().iter().filter_map(|module| module.index.as_ref())
+}
+
+/// The derived indexes of all modules on one node.
+pub struct DerivedIndexes {
+    all: Vec<(&'static IndexHooks, Box<dyn DerivedIndex>)>,
+    /// Whether any index is behind. It is cached because the gates ask before every command.
+    is_behind: bool,
+}
+
+impl Default for DerivedIndexes {
+    fn default() -> Self {
+        let all = index_hooks().map(|hooks| (hooks, (hooks.create)())).collect();
+        DerivedIndexes { all, is_behind: false }
+    }
+}
+
+impl DerivedIndexes {
+    /// Returns the state of one module.
+    ///
+    /// # Panics
+    ///
+    /// If no registered module has created a `T`.
+    pub fn get<T: DerivedIndex>(&self) -> &T {
+        let found = self.iter().find_map(|index| (index as &dyn Any).downcast_ref());
+        found.expect("the module is registered")
+    }
+
+    /// Like [`DerivedIndexes::get`], for changes.
+    pub fn get_mut<T: DerivedIndex>(&mut self) -> &mut T {
+        let found = self.iter_mut().find_map(|index| (index as &mut dyn Any).downcast_mut());
+        found.expect("the module is registered")
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &dyn DerivedIndex> {
+        self.all.iter().map(|(_, index)| &**index)
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut dyn DerivedIndex> {
+        self.all.iter_mut().map(|(_, index)| &mut **index)
+    }
+
+    /// Whether no module has a definition.
+    pub fn is_empty(&self) -> bool {
+        self.iter().all(DerivedIndex::is_empty)
+    }
+
+    #[inline]
+    pub(crate) fn is_behind(&self) -> bool {
+        self.is_behind
+    }
+
+    fn update_is_behind(&mut self) {
+        let is_behind = self.iter().any(DerivedIndex::is_behind);
+        self.is_behind = is_behind;
+    }
+
+    pub(crate) fn follow(&mut self, changes: &Changes, keyspace: &Keyspace) {
+        for index in self.iter_mut() {
+            index.follow(changes, keyspace);
+        }
+        self.update_is_behind();
+    }
+
+    pub(crate) fn exchange(&mut self, others: &mut DerivedIndexes) {
+        for (index, other) in self.iter_mut().zip(others.iter_mut()) {
+            index.exchange(other);
+        }
+    }
+
+    pub(crate) fn replace(&mut self, others: DerivedIndexes) {
+        for (index, (_, other)) in self.iter_mut().zip(others.all) {
+            index.replace(other);
+        }
+    }
+}
+
+/// Runs the commands whose shards have replied, and gives each index its share of the turn. Returns
+/// whether postponed writers may go on.
+#[inline]
+pub fn poll(core: &mut Core, table: &'static Table) -> bool {
+    let was_behind = core.indexes.is_behind;
+    if !was_behind && !core.gathered.has_work() && core.indexes.iter().all(DerivedIndex::is_idle) {
+        return false;
+    }
+
+    super::scatter_gather::wake_clients(core, table);
+
+    let mut has_caught_up = false;
+    for hooks in index_hooks() {
+        has_caught_up |= (hooks.poll)(core, table);
+    }
+    core.indexes.update_is_behind();
+
+    has_caught_up || was_behind && !core.indexes.is_behind
+}
+
+/// Returns how long the event loop may sleep before it must call [`poll`] again.
+#[inline]
+pub fn sleep_limit(core: &Core) -> Duration {
+    if core.gathered.has_work() {
+        return Duration::ZERO;
+    }
+
+    let mut limit = Duration::MAX;
+    for (hooks, index) in &core.indexes.all {
+        if !index.is_idle() {
+            limit = limit.min((hooks.sleep_limit)(core));
+        }
+    }
+    limit
+}
+
+/// The gate that postpones writes while the background work of an index is far behind.
+#[cold]
+pub fn write_must_wait(core: &Core, client: &Client, request: &Request<'_>) -> bool {
+    index_hooks().any(|hooks| (hooks.write_must_wait)(core, client, request))
+}
+
+/// In a cluster, makes the definitions of all modules equal to the shared items.
+#[inline]
+pub fn follow_shared_items(core: &mut Core) {
+    if core.cluster.is_some() {
+        for hooks in index_hooks() {
+            (hooks.follow_shared_items)(core);
+        }
+    }
+}
+
+/// Runs FLUSHDB, or FLUSHALL if `db` is `None`, and drops the definitions of the emptied databases.
+///
+/// In a cluster, only the primary that changes the definitions of a database drops them. That
+/// needs other nodes, so they stay without a quorum, and in a transaction or a script.
+pub fn flush_with_definitions(
+    ctx: &mut Context<'_>,
+    db: Option<usize>,
+    flush: impl FnOnce(&mut Context<'_>),
+) -> Result<(), Error> {
+    ctx.core.update_indexes(Some(ctx.client));
+    let is_cluster = ctx.core.keyspace.is_cluster();
+
+    // Each definition is paired with the position of its module.
+    let mut dropped = Vec::new();
+    for (position, index) in ctx.core.indexes.iter().enumerate() {
+        for definition in index.definitions() {
+            let slot = sharing::slot_of_db(ctx.core, definition.db);
+            let is_flushed = db.is_none_or(|db| db == definition.db);
+            if is_flushed && (!is_cluster || sharing::check_ready(ctx, slot).is_ok()) {
+                dropped.push((position, definition));
+            }
+        }
+    }
+
+    if is_cluster && let Some((_, first)) = dropped.first() {
+        let slot = sharing::slot_of_db(ctx.core, first.db);
+        return sharing::run_for_slot(ctx, slot, |ctx, out| {
+            flush(ctx);
+            out.ok();
+            Ok(dropped.into_iter().map(|(_, dropped)| (dropped.item, Value::Deleted)).collect())
+        });
+    }
+
+    flush(ctx);
+    for (position, definition) in &dropped {
+        ctx.core.indexes.all[*position].1.remove(definition);
+    }
+    ctx.core.keyspace.dirty += dropped.len() as u64;
+    ctx.client.reply.ok();
+    Ok(())
+}

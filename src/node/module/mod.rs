@@ -1,0 +1,106 @@
+//! The interface through which a module extends a node. It is a boundary of Rust traits and tables,
+//! not Redis's C API: modules are crates under `src/modules/` that are linked into the binary.
+//!
+//! A [`Module`] can use four parts of the interface:
+//!
+//! 1. **Value types**, which implement [`storage::value::Extension`]. [`values`] looks them up.
+//! 2. **Commands and directives**, declared in the same form as the built-in ones.
+//! 3. **A derived index** ([`DerivedIndex`]): state that is computed from the keys, follows their
+//!    changes, and is saved with snapshots.
+//! 4. **Scatter-gather** ([`scatter_gather`]): a command runs on all shards, such that the replies
+//!    cover each slot exactly once.
+//!
+//! The root crate calls [`register`] once, before it reads a configuration. No other crate below it
+//! knows which modules exist.
+
+mod index;
+pub mod scatter_gather;
+pub mod values;
+
+use std::sync::OnceLock;
+
+use storage::value::extension::{self, Kind};
+
+pub use self::index::{
+    Definition, DerivedIndex, DerivedIndexes, IndexHooks, SavedDefinition, flush_with_definitions,
+    follow_shared_items, index_hooks, poll, sleep_limit, write_must_wait,
+};
+use crate::config::Directive;
+use crate::dispatch::Command;
+
+/// Everything that a module adds to a node.
+pub struct Module {
+    /// The name in MODULE LIST. Client libraries look for the names of Redis's modules.
+    pub name: &'static str,
+    /// The version in MODULE LIST, as `major * 10_000 + minor * 100 + patch`.
+    pub version: u32,
+    /// The names that its commands use in `Group::Extension`. Each is also an ACL category.
+    pub groups: &'static [&'static str],
+    pub types: &'static [&'static Kind],
+    pub commands: &'static [Command],
+    /// Directives that were made with [`Directive::of_module`].
+    pub directives: &'static [&'static Directive],
+    pub index: Option<IndexHooks>,
+}
+
+/// A module that this build leaves out. The node must still recognize its data, because it refuses
+/// to load what it would lose with its next snapshot.
+pub struct OmittedModule {
+    /// The cargo feature that adds the module, for error messages.
+    pub feature: &'static str,
+    /// Its ACL categories. A rule may name them, but allows nothing.
+    pub groups: &'static [&'static str],
+    /// Its commands, in upper case. A name that ends with a dot stands for all with that prefix.
+    pub commands: &'static [&'static str],
+    /// The name of its value type, if its commands change only keys of that type.
+    pub type_name: Option<&'static str>,
+    /// The AUX fields of a snapshot that contain its index definitions.
+    pub definition_fields: &'static [&'static str],
+    /// The prefix of the shared items that contain these definitions in a cluster.
+    pub item_prefix: Option<&'static str>,
+}
+
+impl OmittedModule {
+    /// Whether `name`, in any case, is a command of the module.
+    pub fn has_command(&self, name: &[u8]) -> bool {
+        let name = name.to_ascii_uppercase();
+        self.commands.iter().any(|known| match known.ends_with('.') {
+            true => name.starts_with(known.as_bytes()),
+            false => name == known.as_bytes(),
+        })
+    }
+}
+
+struct Registry {
+    included: &'static [&'static Module],
+    omitted: &'static [OmittedModule],
+}
+
+static REGISTRY: OnceLock<Registry> = OnceLock::new();
+
+/// Sets the modules of this process. Only the first call has an effect, and it must come before the
+/// first configuration is read. Without a call there are no modules, as in most unit tests.
+pub fn register(included: &'static [&'static Module], omitted: &'static [OmittedModule]) {
+    REGISTRY.get_or_init(|| {
+        extension::register(included.iter().flat_map(|module| module.types.iter().copied()));
+        Registry { included, omitted }
+    });
+}
+
+/// Returns the modules of this build, in the order of MODULE LIST.
+pub fn all() -> &'static [&'static Module] {
+    REGISTRY.get().map_or(&[], |registry| registry.included)
+}
+
+/// Returns the modules that this build leaves out.
+pub fn omitted() -> &'static [OmittedModule] {
+    REGISTRY.get().map_or(&[], |registry| registry.omitted)
+}
+
+/// Returns the omitted module whose index definition is in the AUX field `name`, if there is one.
+pub fn omitted_owner_of_field(name: &[u8]) -> Option<&'static OmittedModule> {
+    let owns_field = |module: &&OmittedModule| {
+        module.definition_fields.iter().any(|field| field.as_bytes() == name)
+    };
+    omitted().iter().find(owns_field)
+}

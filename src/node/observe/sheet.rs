@@ -1,0 +1,145 @@
+//! Writes metrics in the text format of Prometheus, or in OpenMetrics. The two formats differ in
+//! counter names in TYPE lines, in numeric label values, and in the last line.
+
+use crate::observe::fields::{Fields, Value};
+
+/// How a metric changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// It goes up and down.
+    Gauge,
+    /// It only grows, except after a restart or CONFIG RESETSTAT.
+    Counter,
+    /// Counts in buckets.
+    Histogram,
+}
+
+/// The capacity of a new response in bytes. Most responses are shorter. Unused pages take no
+/// physical memory.
+const TEXT_BYTES: usize = 128 * 1024;
+
+/// Formats a value of INFO for a sample or a label.
+pub fn text_of(value: &Value) -> String {
+    match value {
+        Value::Status(works, _) => u8::from(*works).to_string(),
+        value => value.to_string(),
+    }
+}
+
+/// Formats the value of a field. A missing field is empty.
+pub fn field(fields: &Fields, name: &str) -> String {
+    fields.get(name).map_or_else(String::new, text_of)
+}
+
+/// The value of a field that counts something. A missing or negative field is 0.
+pub fn count(fields: &Fields, name: &str) -> u64 {
+    match fields.get(name) {
+        Some(&Value::Integer(number)) => u64::try_from(number).unwrap_or(0),
+        _ => 0,
+    }
+}
+
+/// The text of a response to `/metrics`.
+#[derive(Debug)]
+pub struct Sheet {
+    out: Vec<u8>,
+    is_openmetrics: bool,
+}
+
+impl Sheet {
+    /// An empty text in one of the two formats.
+    pub fn new(is_openmetrics: bool) -> Self {
+        Sheet { out: Vec::with_capacity(TEXT_BYTES), is_openmetrics }
+    }
+
+    pub fn finish(mut self) -> Vec<u8> {
+        if self.is_openmetrics {
+            self.out.extend_from_slice(b"# EOF\n");
+        }
+        self.out
+    }
+
+    /// Appends the parts. Inlined, because the compiler can then copy constant parts without a
+    /// call. A response has thousands of them.
+    #[inline(always)]
+    fn push<const N: usize>(&mut self, parts: [&str; N]) {
+        parts.iter().for_each(|part| self.out.extend_from_slice(part.as_bytes()));
+    }
+
+    /// Begins a metric. All its samples must follow. The prefix `redis_` is added to all names.
+    pub fn begin(&mut self, name: &str, kind: Kind, help: &str) {
+        let stem = name.strip_suffix("_total");
+        let (family, kind) = match (self.is_openmetrics, kind, stem) {
+            (true, Kind::Counter, Some(stem)) => (stem, "counter"),
+            // In OpenMetrics, the names of counters must end in `_total`.
+            (true, Kind::Counter, None) => (name, "unknown"),
+            (false, Kind::Counter, _) => (name, "counter"),
+            (_, Kind::Gauge, _) => (name, "gauge"),
+            (_, Kind::Histogram, _) => (name, "histogram"),
+        };
+        self.push(["# HELP redis_", family, " ", help]);
+        self.push(["\n# TYPE redis_", family, " ", kind, "\n"]);
+    }
+
+    /// A sample without labels. `value` is a number.
+    pub fn sample(&mut self, name: &str, value: &str) {
+        self.push(["redis_", name, " ", value, "\n"]);
+    }
+
+    /// A metric with one sample without labels.
+    pub fn single(&mut self, name: &str, kind: Kind, help: &str, value: impl itoa::Integer) {
+        self.begin(name, kind, help);
+        self.sample(name, itoa::Buffer::new().format(value));
+    }
+
+    /// A sample with labels.
+    #[inline]
+    pub fn labelled(&mut self, name: &str, labels: &[(&str, &str)], value: &str) {
+        self.push(["redis_", name]);
+        for (index, (label, text)) in labels.iter().enumerate() {
+            self.push([if index == 0 { "{" } else { "," }, label, "=\""]);
+            self.escaped(text);
+            self.push(["\""]);
+        }
+        self.push(["} ", value, "\n"]);
+    }
+
+    /// A sample of a command.
+    pub fn command(&mut self, name: &str, command: &str, value: u64) {
+        let mut number = itoa::Buffer::new();
+        let value = number.format(value);
+        self.push(["redis_", name, "{cmd=\"", command, "\"} ", value, "\n"]);
+    }
+
+    /// The buckets of a command's histogram: pairs of a bound and the number of calls up to it.
+    /// In OpenMetrics, numeric label values have a decimal point.
+    pub fn buckets(
+        &mut self,
+        name: &str,
+        command: &str,
+        buckets: impl Iterator<Item = (u64, u64)>,
+    ) {
+        let start = ["redis_", name, "_bucket{cmd=\"", command, "\",le=\""].concat();
+        let (mut first, mut second) = (itoa::Buffer::new(), itoa::Buffer::new());
+        for (bound, count) in buckets {
+            self.push([&start, first.format(bound)]);
+            if self.is_openmetrics {
+                self.push([".0"]);
+            }
+            self.push(["\"} ", second.format(count), "\n"]);
+        }
+    }
+
+    fn escaped(&mut self, text: &str) {
+        if !text.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
+            return self.push([text]);
+        }
+        for byte in text.bytes() {
+            match byte {
+                b'\\' | b'"' => self.out.extend_from_slice(&[b'\\', byte]),
+                b'\n' => self.out.extend_from_slice(b"\\n"),
+                _ => self.out.push(byte),
+            }
+        }
+    }
+}
