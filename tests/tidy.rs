@@ -75,7 +75,8 @@ impl Source {
 
     /// The code that is part of the program.
     fn without_tests(&self) -> &str {
-        if self.path.contains("tests") || self.is_in("simulator") {
+        let is_test_helper = self.path.ends_with("/testing.rs");
+        if self.path.contains("tests") || is_test_helper || self.is_in("simulator") {
             return "";
         }
         self.code.split("mod tests {").next().unwrap_or_default()

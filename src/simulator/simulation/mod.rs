@@ -283,7 +283,7 @@ impl Nodes {
         let server = server.try_borrow().ok()?;
         // Another node may be in the middle of a MIGRATE.
         let _any_keys = audit::Scope::unlimited();
-        simulated::inside(task, || server.as_ref().map(|server| read(server)))
+        simulated::inside(task, || server.as_ref().map(read))
     }
 
     /// Sends SIGTERM to a node, if it runs.
