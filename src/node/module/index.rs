@@ -24,7 +24,7 @@ pub trait DerivedIndex: Any + Send {
     // ---- following the keys
 
     /// Applies the changes of a command. It runs before the next command, so that a query sees
-    /// every acknowledged write. The journal is on only while [`DerivedIndex::is_empty`] is false.
+    /// every acknowledged write. The node may skip this call while no index is defined.
     fn follow(&mut self, changes: &Changes, keyspace: &Keyspace);
 
     /// Starts a new backfill, because keys are about to arrive that the journal does not list.

@@ -10,8 +10,8 @@
 //! 4. **Scatter-gather** ([`scatter_gather`]): a command runs on all shards, such that the replies
 //!    cover each slot exactly once.
 //!
-//! The root crate calls [`register`] once, before it reads a configuration. No other crate below it
-//! knows which modules exist.
+//! The root crate calls [`register`] once, before it reads a configuration. The crates below the
+//! root learn of the modules only through that call.
 
 mod index;
 pub mod scatter_gather;

@@ -21,7 +21,7 @@ use crate::dispatch::{Context, Table, blocked, one_server};
 #[derive(Default)]
 pub struct Gathered {
     by_client: BTreeMap<u64, Vec<Vec<u8>>>,
-    /// The clients that must be woken, in the order in which their replies were complete.
+    /// The clients whose commands must run again, because all shards have replied. Oldest first.
     to_wake: VecDeque<ClientId>,
     bytes: usize,
 }
