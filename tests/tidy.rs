@@ -14,7 +14,6 @@ const IMPL_FILES_MAX: usize = 9;
 const IMPL_FILES_OF_OLD_TYPES: &[(&str, usize)] = &[
     ("node/core Core", 16),
     ("server/event_loop EventLoop", 19),
-    ("storage/keyspace Keyspace", 13),
     ("node/replication Replication", 13),
 ];
 

@@ -206,7 +206,7 @@ pub const LOG_BEHIND_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// `SPOOL_BYTES_MIN` bytes behind.
 pub const SPOOL_BYTES_MIN: u64 = 8 * 1024 * 1024;
 /// The largest value that a snapshot copies, in bytes. Larger values are lent or frozen
-/// (`keyspace/snapshot.rs`).
+/// (`keyspace/snapshot/`).
 pub const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// A snapshot copies a value only if it has at most about this many elements.
 pub const COPIED_EFFORT_MAX: usize = 4096;

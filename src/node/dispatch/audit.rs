@@ -1,5 +1,5 @@
 //! Runs a handler in builds with debug assertions. The keyspace then checks that the handler uses
-//! only the keys that were found for the request (`keyspace/audit.rs`). Copies of small values
+//! only the keys that were found for the request (`effects/audit.rs`). Copies of small values
 //! show whether the handler has reported each edit.
 
 use base::resp::Error;

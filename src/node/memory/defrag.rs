@@ -184,7 +184,7 @@ impl Memory {
     pub fn cancel_defrag(&mut self, keyspace: &mut Keyspace) {
         self.defrag.finished_us += self.defrag.current_us();
         (self.defrag.walk, self.defrag.next_us) = (None, 0);
-        keyspace.end_defrag();
+        keyspace.defragmenter().end_walk();
     }
 
     /// Runs a slice of the walk, when [`Defrag::wait`] is over. Returns the slice's duration in
@@ -200,8 +200,11 @@ impl Memory {
         // Clients wait for a load anyway. So its slices are long from the beginning.
         let least_us = if is_loading { LOAD_SLICE_US } else { SLICE_US };
         let slice = Slice::begin(walk.share.next_slice_us(clock::monotonic_us()).max(least_us));
-        let (figures, has_ended) =
-            keyspace.defrag_slice(Mover::default(), slice, config.active_defrag_max_scan_fields);
+        let (figures, has_ended) = keyspace.defragmenter().run_slice(
+            Mover::default(),
+            slice,
+            config.active_defrag_max_scan_fields,
+        );
         self.defrag.figures.add(figures);
         walk.figures.add(figures);
         self.defrag.next_us = slice.rest_until_us(walk.percent.into());

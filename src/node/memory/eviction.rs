@@ -52,7 +52,7 @@ impl Memory {
             tenacity: config.maxmemory_eviction_tenacity,
         };
         let used = counted_bytes(keyspace, uncounted_bytes);
-        let outcome = keyspace.perform_evictions(&settings, used, clock::monotonic_us);
+        let outcome = keyspace.eviction().run(&settings, used, clock::monotonic_us);
         self.is_evicting = outcome == Evicted::StillRunning;
         if self.limits.pressure == Pressure::Full { Evicted::Failed } else { outcome }
     }

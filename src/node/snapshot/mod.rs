@@ -5,7 +5,7 @@
 //! [`Snapshots::start`], and gets the result from [`Snapshots::poll`]. One [`Loader`] loads every
 //! snapshot: the RDB file, the base of an append-only file, and the snapshot of a primary.
 //!
-//! The node does not fork. In each turn, the loop copies some keys (`keyspace/snapshot.rs`) and
+//! The node does not fork. In each turn, the loop copies some keys (`keyspace/snapshot/`) and
 //! sends them to a worker, which compresses and writes them. SAVE uses the same job, but the loop
 //! does no other work until the file is complete. The disk may be slow, so the memory for unwritten
 //! copies is limited in three stages (`SNAPSHOT_BYTES_SCARCE` and the limits after it).
@@ -438,9 +438,9 @@ impl Snapshots {
     fn copy_keys(&mut self, keyspace: &mut Keyspace) -> Copying {
         let slice = Slice::begin(self.share.next_slice_us(clock::monotonic_us()).max(SLICE_US_MIN));
         let bytes = self.background.as_ref().map_or(SNAPSHOT_STEP_BYTES, |job| job.step_bytes());
-        let mut step = keyspace.snapshot_step(bytes);
+        let mut step = keyspace.snapshotter().step(bytes);
         while step == Step::More && !slice.is_over() {
-            step = keyspace.snapshot_step(bytes);
+            step = keyspace.snapshotter().step(bytes);
         }
         self.share.wait_from(clock::monotonic_us());
         match step {
@@ -490,7 +490,7 @@ impl Snapshots {
     /// gets it.
     pub fn cancel(&mut self, keyspace: &mut Keyspace) -> bool {
         let Some(job) = &mut self.background else { return false };
-        keyspace.cancel_snapshot();
+        keyspace.snapshotter().cancel();
         job.cancel()
     }
 
@@ -604,7 +604,7 @@ impl Snapshots {
         match self.purpose() {
             Some(Purpose::Base) => {
                 block_until(|| {
-                    while keyspace.snapshot_step(SNAPSHOT_STEP_BYTES) == Step::More {}
+                    while keyspace.snapshotter().step(SNAPSHOT_STEP_BYTES) == Step::More {}
                     !keyspace.is_in_snapshot()
                 });
             }

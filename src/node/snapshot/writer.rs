@@ -180,9 +180,11 @@ impl Job {
         let outbox = Outbox { parts, shared: Arc::clone(&shared), unparker, is_complete: false };
         let mut collector = Collector::begin(keyspace, &options, extras, outbox);
         match extent {
-            Extent::Slots(slots) => keyspace.begin_slot_snapshot(Box::new(collector), slots),
+            Extent::Slots(slots) => keyspace.snapshotter().begin_slots(Box::new(collector), slots),
             Extent::All(_) if options.has_keys => {
-                keyspace.begin_snapshot(Box::new(collector), accesses(config.maxmemory_policy));
+                keyspace
+                    .snapshotter()
+                    .begin(Box::new(collector), accesses(config.maxmemory_policy));
             }
             Extent::All(_) => collector.end(),
         }
@@ -265,7 +267,7 @@ impl Job {
                     self.cancel();
                 }
                 if self.stop.is_some()
-                    || keyspace.snapshot_step(SNAPSHOT_STEP_BYTES) != walk::Step::More
+                    || keyspace.snapshotter().step(SNAPSHOT_STEP_BYTES) != walk::Step::More
                 {
                     return false;
                 }
@@ -291,7 +293,7 @@ impl Job {
             Outcome::Failed(failure.error.kind())
         });
         if !matches!(outcome, Outcome::Complete { .. }) {
-            keyspace.cancel_snapshot();
+            keyspace.snapshotter().cancel();
         }
         Ended { purpose, outcome, path: paths.target, progress }
     }

@@ -1,6 +1,6 @@
 //! Active defragmentation: moves keys and values out of sparse pages, so that the allocator can
-//! return these pages to the system. The node calls [`Keyspace::defrag_slice`] between commands
-//! while too much memory is wasted.
+//! return these pages to the system. The node calls [`Defragmenter::run_slice`] between
+//! commands while too much memory is wasted.
 //!
 //! The walk uses the cursors of SCAN, so it survives all changes between its slices. Small values
 //! move together with their key. Large values are noted, and move in several slices.
@@ -8,7 +8,9 @@
 use base::alloc::Mover;
 use base::io::budget::Slice;
 
-use super::slot_table::{Marked, Probe, TableKind};
+use super::snapshot::Snapshot;
+use super::tables::db::Db;
+use super::tables::slot_table::{Marked, Probe, TableKind};
 use super::{Key, Keyspace};
 use crate::data::hashtable::SCAN_BATCH;
 
@@ -84,11 +86,24 @@ impl Values<'_> {
     }
 }
 
-impl Keyspace {
+/// The walk, together with the tables whose memory it moves.
+pub struct Defragmenter<'a> {
+    defrag: &'a mut Defrag,
+    dbs: &'a mut [Db],
+    snapshot: &'a mut Snapshot,
+    cluster: bool,
+}
+
+impl<'a> Defragmenter<'a> {
+    pub(super) fn new(keyspace: &'a mut Keyspace) -> Self {
+        let Keyspace { defrag, dbs, snapshot, cluster, .. } = keyspace;
+        Defragmenter { defrag, dbs, snapshot, cluster: *cluster }
+    }
+
     /// Moves memory until the slice is over. Values with more than `elements_max`
     /// elements move in several steps. Also returns whether the walk has visited everything. If so,
     /// the next call begins a new walk.
-    pub fn defrag_slice(
+    pub fn run_slice(
         &mut self,
         mut mover: Mover,
         slice: Slice,
@@ -98,9 +113,9 @@ impl Keyspace {
         let mut goes_on = true;
         while goes_on {
             if self.defrag.large.is_empty() {
-                goes_on = self.defrag_buckets(&mut mover, slice, &mut figures, elements_max);
+                goes_on = self.visit_buckets(&mut mover, slice, &mut figures, elements_max);
             } else {
-                self.defrag_large(&mut mover, slice, &mut figures);
+                self.continue_large(&mut mover, slice, &mut figures);
             }
             if slice.is_over() {
                 break;
@@ -111,21 +126,21 @@ impl Keyspace {
     }
 
     /// Ends the walk. The next one begins with the first key.
-    pub fn end_defrag(&mut self) {
-        self.defrag = Defrag::default();
+    pub fn end_walk(&mut self) {
+        *self.defrag = Defrag::default();
     }
 
     /// Visits some buckets. Returns false after the last bucket of the last database.
-    fn defrag_buckets(
+    fn visit_buckets(
         &mut self,
         mover: &mut Mover,
         slice: Slice,
         figures: &mut DefragStats,
         elements_max: usize,
     ) -> bool {
-        let Keyspace { dbs, defrag, .. } = self;
+        let Defragmenter { dbs, defrag, .. } = self;
         let Some(db) = dbs.get_mut(defrag.db) else {
-            *defrag = Defrag::default();
+            self.end_walk();
             return false;
         };
         if !defrag.in_expires {
@@ -151,8 +166,8 @@ impl Keyspace {
     }
 
     /// Continues with a large value.
-    fn defrag_large(&mut self, mover: &mut Mover, slice: Slice, figures: &mut DefragStats) {
-        let Keyspace { dbs, defrag, snapshot, cluster, .. } = self;
+    fn continue_large(&mut self, mover: &mut Mover, slice: Slice, figures: &mut DefragStats) {
+        let Defragmenter { dbs, defrag, snapshot, cluster } = self;
         let Some(Large { key, has_moved }) = defrag.large.last_mut() else { return };
         let moved_before = mover.moved;
         // With the time `i64::MIN`, no key counts as expired.

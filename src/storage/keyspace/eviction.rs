@@ -4,11 +4,14 @@
 
 use base::io::budget::Slice;
 use base::rng::Rng;
+use base::slots::SlotSet;
 
-use super::Keyspace;
 use super::access::Access;
-use super::db::Db;
-use super::slot_table::TableKind;
+use super::effects::Effects;
+use super::snapshot::Snapshot;
+use super::tables::db::Db;
+use super::tables::slot_table::TableKind;
+use super::{Key, Keyspace};
 use crate::value::Record;
 
 /// The number of candidates that are kept between calls (Redis: EVPOOL_SIZE).
@@ -51,6 +54,11 @@ impl EvictionPolicy {
             | EvictionPolicy::Random(scope) => Some(scope),
             EvictionPolicy::VolatileTtl => Some(EvictionScope::Volatile),
         }
+    }
+
+    /// Whether the policy allows the eviction of any key of these databases.
+    pub(super) fn has_victims(self, dbs: &[Db]) -> bool {
+        self.among().is_some_and(|of| dbs.iter().any(|db| db.counts(of).total() > 0))
     }
 
     fn among(self) -> Option<TableKind> {
@@ -109,11 +117,37 @@ fn time_limit_us(tenacity: u32) -> Option<u64> {
     }
 }
 
-impl Keyspace {
+/// The evictor, together with the parts of the keyspace that it needs to choose and remove keys.
+pub struct Eviction<'a> {
+    evictor: &'a mut Evictor,
+    dbs: &'a mut [Db],
+    effects: &'a mut Effects,
+    snapshot: &'a mut Snapshot,
+    access: &'a Access,
+    rng: &'a mut Rng,
+    hidden: Option<&'a SlotSet>,
+    cluster: bool,
+}
+
+impl<'a> Eviction<'a> {
+    #[inline]
+    pub(super) fn new(keyspace: &'a mut Keyspace) -> Self {
+        Eviction {
+            evictor: &mut keyspace.evictor,
+            dbs: &mut keyspace.dbs,
+            effects: &mut keyspace.effects,
+            snapshot: &mut keyspace.snapshot,
+            access: &keyspace.access,
+            rng: &mut keyspace.rng,
+            hidden: keyspace.hidden.as_deref(),
+            cluster: keyspace.cluster,
+        }
+    }
+
     /// Evicts keys until `used_memory` is below the limit, or until the time limit of
     /// `config.tenacity`. The caller subtracts memory that does not count, such as the output for
     /// replicas. `clock_us` is the monotonic clock.
-    pub fn perform_evictions(
+    pub fn run(
         &mut self,
         config: &EvictionConfig,
         used_memory: usize,
@@ -165,21 +199,16 @@ impl Keyspace {
     /// Evicts one key. Returns the bytes that are freed, now or later.
     fn evict_one(&mut self, config: &EvictionConfig) -> Option<usize> {
         let (db, bytes) = self.choose_victim(config)?;
-        let key = self.key(&bytes);
-        let removable = self.dbs[db].removable(&key, &mut self.snapshot)?;
+        let key = Key::new(&bytes, self.cluster);
+        let removable = self.dbs[db].removable(&key, self.snapshot)?;
         let freed = removable.heap_bytes();
         self.effects.evicted(db, &key, removable.remove());
         Some(freed)
     }
 
-    /// Whether `policy` allows the eviction of any key.
-    pub fn can_evict(&self, policy: EvictionPolicy) -> bool {
-        policy.among().is_some_and(|of| self.dbs.iter().any(|db| db.counts(of).total() > 0))
-    }
-
     fn choose_victim(&mut self, config: &EvictionConfig) -> Option<(usize, Box<[u8]>)> {
         let of = config.policy.among()?;
-        if !self.can_evict(config.policy) {
+        if !config.policy.has_victims(self.dbs) {
             return None;
         }
         if !matches!(config.policy, EvictionPolicy::Random(_)) {
@@ -194,7 +223,7 @@ impl Keyspace {
     }
 
     fn fill_pool(&mut self, config: &EvictionConfig, of: TableKind) {
-        let Keyspace { dbs, evictor, access, rng, .. } = self;
+        let Eviction { dbs, evictor, access, rng, .. } = self;
         for (index, db) in dbs.iter().enumerate() {
             if db.counts(of).total() > 0 {
                 evictor.sample(config, db, index, access, rng);
@@ -205,10 +234,10 @@ impl Keyspace {
     /// Removes and returns the best candidate whose key still exists.
     fn best_of_pool(&mut self, of: TableKind) -> Option<(usize, Box<[u8]>)> {
         while let Some(Candidate { db, key, .. }) = self.evictor.pool.pop() {
-            let name = self.key(&key);
+            let name = Key::new(&key, self.cluster);
             let stored = self.dbs.get(db).and_then(|keys| keys.get(&name));
             if let Some(record) = stored
-                && !self.is_hidden(name.slot)
+                && !self.hidden.is_some_and(|hidden| hidden.contains(name.slot))
                 && (of == TableKind::Keys || record.has_expire())
             {
                 return Some((db, key));
@@ -223,7 +252,7 @@ impl Keyspace {
         for _ in 0..all {
             self.evictor.next_db = (self.evictor.next_db + 1) % all;
             let db = self.evictor.next_db;
-            if let Some(record) = self.dbs[db].random(of, &mut self.rng) {
+            if let Some(record) = self.dbs[db].random(of, self.rng) {
                 return Some((db, record.key().into()));
             }
         }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use base::slots::SlotSet;
 
-use super::journal::{Cause, Change};
-use super::slot_table::TableKind;
+use super::effects::journal::{Cause, Change};
+use super::tables::slot_table::TableKind;
 use super::{Free, Key, Keyspace, Slot};
 use crate::value::Record;
 

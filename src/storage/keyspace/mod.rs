@@ -3,40 +3,31 @@
 //! watches, freeing of memory. The caller sets the time with [`Keyspace::set_now`]. Clients appear
 //! here only as IDs that watch keys or wait for them.
 //!
-//! A database is one hash table, or in cluster mode one table per slot (`slot_table.rs`). So the
-//! cost of work on a slot depends only on its keys. Keys with an expiry are also in a second table,
-//! and hashes with expiring fields are listed by their next expiry (`field_expiry.rs`).
+//! A database is one hash table, or in cluster mode one table per slot. So the cost of work on a
+//! slot depends only on its keys. Keys with an expiry are also in a second table, and hashes with
+//! expiring fields are listed by their next expiry (`expiry/fields.rs`).
 //!
 //! The caller must check database indexes. An index out of range panics.
 //!
-//! `snapshot.rs` keeps the old state of a key before a command changes the key: a copy, shared
-//! nodes, pages, or single elements (`frozen.rs`). `eviction.rs` chooses victims. `streams.rs`
-//! lists the streams that need a format of Redis 8.
+//! - `tables/` stores the records.
+//! - `effects/` collects what follows from an access, until the node takes it.
+//! - `expiry/` removes the expired keys and fields that no command looks up.
+//! - `snapshot/` keeps the old state of a key before a command changes the key: a copy, shared
+//!   nodes, pages, or single elements.
+//!
+//! Three kinds of background work have types of their own, which borrow only the fields that they
+//! need: [`Snapshotter`], [`Eviction`] and [`Defragmenter`].
 
 mod access;
-pub mod audit;
-mod db;
 mod defrag;
-pub mod deletions;
 mod effects;
-pub mod events;
 pub mod eviction;
 pub mod expiry;
-mod expiry_index;
-mod field_expiry;
-mod frozen;
-mod garbage;
 mod hidden;
-pub mod journal;
-mod local_expiry;
 mod sharding;
-mod slot_counts;
-mod slot_table;
 pub mod snapshot;
-mod streams;
-pub mod waiting;
+mod tables;
 mod walk;
-pub mod watched;
 mod whole;
 
 #[cfg(test)]
@@ -53,20 +44,22 @@ use base::resp::Blob;
 use base::rng::Rng;
 use base::slots::{Slot, SlotFinder, SlotKeys, SlotSet};
 use bitflags::bitflags;
-use db::Db;
 use defrag::Defrag;
-pub use defrag::DefragStats;
+pub use defrag::{DefragStats, Defragmenter};
 use deletions::Deletion;
 use effects::Effects;
+pub use effects::garbage::{Free, Garbage};
 pub use effects::{KeyspaceStats, LazyFree, SlowestRemovals};
+pub use effects::{audit, deletions, events, journal, waiting, watched};
 use events::{Event, EventClass};
-pub use garbage::{Free, Garbage};
+use eviction::{Eviction, EvictionPolicy};
 use journal::Cause;
 pub use journal::Listeners;
 pub use sharding::Sharding;
-pub use slot_table::RecordMut;
-use slot_table::{Probe, TableKind};
-use snapshot::Snapshot;
+use snapshot::{Snapshot, Snapshotter};
+use tables::db::Db;
+pub use tables::slot_table::RecordMut;
+use tables::slot_table::{Probe, TableKind};
 use waiting::{ReadyKey, Serving, WaitFor, WaiterId};
 use watched::WatcherId;
 pub use whole::Databases;
@@ -618,7 +611,7 @@ impl Keyspace {
         Some(kind)
     }
 
-    /// Removes and returns a record: see [`slot_table::Removable::remove`].
+    /// Removes and returns a record: see [`tables::slot_table::Removable::remove`].
     fn extract(&mut self, db: usize, key: &Key<'_>, cause: Cause) -> Option<Record> {
         let clock = self.expiry_clock();
         let removable = self.dbs[db].removable(key, &mut self.snapshot)?;
@@ -888,6 +881,46 @@ impl Keyspace {
     /// Returns the LFU counter of a record (OBJECT FREQ).
     pub fn frequency(&self, record: &Record) -> u8 {
         self.access.frequency(record)
+    }
+
+    // ---- snapshots, eviction and defragmentation
+
+    #[inline]
+    pub fn snapshotter(&mut self) -> Snapshotter<'_> {
+        Snapshotter::new(self)
+    }
+
+    /// Whether the walk over the records runs, so that the node must call
+    /// [`Snapshotter::step`]. The walk also continues after a cancel.
+    #[inline]
+    pub fn is_in_snapshot(&self) -> bool {
+        self.snapshot.is_active()
+    }
+
+    /// Whether the snapshot has no room for more copies.
+    #[inline]
+    pub fn is_snapshot_full(&self) -> bool {
+        self.snapshot.is_full()
+    }
+
+    /// Whether a write to this key would make the snapshot copy the key.
+    pub fn write_needs_copy(&mut self, db: usize, key: &Key<'_>) -> bool {
+        let found = self.dbs[db].probe(key, i64::MIN, &mut self.snapshot);
+        matches!(found, Probe::Live(record) if record.needs_copy())
+    }
+
+    #[inline]
+    pub fn eviction(&mut self) -> Eviction<'_> {
+        Eviction::new(self)
+    }
+
+    /// Whether `policy` allows the eviction of any key.
+    pub fn can_evict(&self, policy: EvictionPolicy) -> bool {
+        policy.has_victims(&self.dbs)
+    }
+
+    pub fn defragmenter(&mut self) -> Defragmenter<'_> {
+        Defragmenter::new(self)
     }
 
     // ---- prefetching

@@ -3,9 +3,9 @@
 
 use std::cmp::Ordering;
 
-use super::events::EventClass;
-use super::journal::Cause;
-use super::slot_table::TableKind;
+use super::effects::events::EventClass;
+use super::effects::journal::Cause;
+use super::tables::slot_table::TableKind;
 use super::{ExpireMode, Free, Keyspace, Slot};
 use crate::data::hashtable::Stats;
 use crate::value::Record;
@@ -168,9 +168,9 @@ impl Keyspace {
         }
         self.flushes += u64::from(self.is_hidden(slot));
         if self.snapshot.is_limited_to(slot) {
-            self.cancel_slot_snapshot();
+            self.snapshotter().cancel_slots();
         }
-        self.adopt_frozen_tables(db, Some(slot));
+        self.snapshotter().adopt_frozen_tables(db, Some(slot));
         let Some(table) = self.dbs[db].take_slot(slot) else { return 0 };
         let keys = table.iter().len();
         let effects = &self.effects;

@@ -2,10 +2,10 @@
 
 use base::slots::SlotSet;
 
-use super::audit::{self, Use};
-use super::db::{Db, Tables};
-use super::journal::Change;
-use super::watched::Replacement;
+use super::effects::audit::{self, Use};
+use super::effects::journal::Change;
+use super::effects::watched::Replacement;
+use super::tables::db::{Db, Tables};
 use super::{Free, Key, Keyspace};
 use crate::value::Record;
 
@@ -21,7 +21,7 @@ impl Keyspace {
         let only_slot = db.and_then(|db| self.sharding.slot_of_db(db));
         *only_slot.map_or(&mut self.flushes, |it| self.slot_flushes.entry(it).or_default()) += 1;
         if only_slot.is_none_or(|slot| self.snapshot.is_limited_to(slot)) {
-            self.cancel_slot_snapshot();
+            self.snapshotter().cancel_slots();
         }
         for index in range {
             let dbs = std::mem::take(&mut self.dbs);
@@ -31,7 +31,7 @@ impl Keyspace {
             self.effects.journal.note(Change::Cleared { db: index });
             let keys = self.dbs[index].stored_keys();
             removed += keys;
-            self.adopt_frozen_tables(index, None);
+            self.snapshotter().adopt_frozen_tables(index, None);
             let tables = self.dbs[index].take_tables();
             self.discard_tables(self.dbs[index].label(), tables, keys, free);
         }

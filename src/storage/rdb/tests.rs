@@ -177,8 +177,8 @@ fn write_to<W: io::Write>(
 ) -> io::Result<W> {
     let (sender, parts) = channel();
     let collector = Collector::begin(keyspace, options, extras, sender);
-    keyspace.begin_snapshot(Box::new(collector), accesses);
-    while keyspace.snapshot_step(1000) == Step::More {}
+    keyspace.snapshotter().begin(Box::new(collector), accesses);
+    while keyspace.snapshotter().step(1000) == Step::More {}
     let mut writer = FileWriter::new(&mut file, options);
     for part in parts {
         writer.write(part)?;
@@ -273,10 +273,10 @@ fn a_write_copies_no_value_of_medium_size() {
     let [small, medium] = [1000, 20_000].map(|len| Value::String(vec![1; len].into()));
     for (value, is_copied) in [(small, true), (medium, false), (Value::Set(members), false)] {
         let (key, (sender, _parts)) = (keyspace.key(b"k"), channel());
-        keyspace.cancel_snapshot();
+        keyspace.snapshotter().cancel();
         keyspace.insert(0, &key, NewValue::Owned(value), None);
         let collector = Collector::begin(&keyspace, &options(), Extras::default(), sender);
-        keyspace.begin_snapshot(Box::new(collector), Accesses::None);
+        keyspace.snapshotter().begin(Box::new(collector), Accesses::None);
         assert_eq!(keyspace.write_needs_copy(0, &key), is_copied);
     }
 }
@@ -290,10 +290,10 @@ fn writes_to_a_lent_string_do_not_reach_the_file() {
             let (mut keyspace, (sender, parts)) = (keyspace(&keys), channel());
             let expected = written(&mut keyspace, &options, Accesses::None);
             let collector = Collector::begin(&keyspace, &options, Extras::default(), sender);
-            keyspace.begin_snapshot(Box::new(collector), Accesses::None);
+            keyspace.snapshotter().begin(Box::new(collector), Accesses::None);
             let text = keyspace.text_mut(0, &keyspace.key(b"k")).unwrap();
             [0, len / 2, len - 20].into_iter().for_each(|at| text.part_mut(at..at + 5000).fill(1));
-            while keyspace.snapshot_step(1000) == Step::More {}
+            while keyspace.snapshotter().step(1000) == Step::More {}
             let mut writer = FileWriter::new(Vec::new(), &options);
             parts.into_iter().for_each(|part| _ = writer.write(part).unwrap());
             assert!(writer.into_inner() == expected);

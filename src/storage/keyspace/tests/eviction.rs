@@ -17,7 +17,7 @@ fn config(policy: EvictionPolicy) -> EvictionConfig {
 }
 
 fn evict(keyspace: &mut Keyspace, policy: EvictionPolicy, excess: usize) -> Evicted {
-    keyspace.perform_evictions(&config(policy), LIMIT + excess, || 0)
+    keyspace.eviction().run(&config(policy), LIMIT + excess, || 0)
 }
 
 /// Creates keys of [`KEY_BYTES`] bytes each. Keys with an even number expire. The higher the
@@ -46,9 +46,9 @@ fn touch(keyspace: &mut Keyspace, numbers: impl Iterator<Item = usize>) {
 fn nothing_is_evicted_below_the_limit_or_without_one() {
     let mut keyspace = filled(standalone());
     let policy = EvictionPolicy::Random(EvictionScope::AllKeys);
-    assert_eq!(keyspace.perform_evictions(&config(policy), LIMIT, || 0), Evicted::Enough);
+    assert_eq!(keyspace.eviction().run(&config(policy), LIMIT, || 0), Evicted::Enough);
     let unlimited = EvictionConfig { maxmemory: 0, ..config(policy) };
-    assert_eq!(keyspace.perform_evictions(&unlimited, LIMIT * 9, || 0), Evicted::Enough);
+    assert_eq!(keyspace.eviction().run(&unlimited, LIMIT * 9, || 0), Evicted::Enough);
     assert_eq!((keyspace.dbsize(0), keyspace.stats().evicted_keys), (KEYS, 0));
 }
 
@@ -139,10 +139,10 @@ fn a_call_takes_no_longer_than_tenacity_allows() {
         clock.set(clock.get() + 10);
         clock.get()
     };
-    let result = keyspace.perform_evictions(&impatient, LIMIT * 2, read);
+    let result = keyspace.eviction().run(&impatient, LIMIT * 2, read);
     assert_eq!((result, keyspace.stats().evicted_keys), (Evicted::StillRunning, 16));
     assert!(keyspace.stats().eviction_exceeded_since_us.is_some());
-    let result = keyspace.perform_evictions(&impatient, LIMIT, read);
+    let result = keyspace.eviction().run(&impatient, LIMIT, read);
     let stats = keyspace.stats();
     assert_eq!((result, stats.eviction_exceeded_since_us), (Evicted::Enough, None));
     assert!(stats.eviction_exceeded_us > 0);

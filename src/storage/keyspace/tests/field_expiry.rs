@@ -176,10 +176,10 @@ fn fields_expire_while_a_snapshot_needs_them() {
     insert(&mut keyspace, "large", hash_of(1000, |_| Some(1)));
     let expected = stored(keyspace.peek(0, &keyspace.key(b"large")).expect("it is there"));
     let (sender, parts) = channel();
-    keyspace.begin_snapshot(Box::new(ToThread(sender, Meter::default())), Accesses::None);
+    keyspace.snapshotter().begin(Box::new(ToThread(sender, Meter::default())), Accesses::None);
     keyspace.set_now(START_MS + 10);
     run_cron(&mut keyspace);
     assert_eq!(fields_of(&keyspace, "large"), None);
-    while keyspace.snapshot_step(1000) != Step::Done {}
+    while keyspace.snapshotter().step(1000) != Step::Done {}
     assert_eq!(collect(parts), Some([((0, b"large".to_vec()), expected)].into()));
 }

@@ -161,7 +161,7 @@ fn change(keyspace: &mut Keyspace, seed: u64) {
         10 => keyspace.swap(0, 1),
         11 if rng.below(3) == 0 => _ = keyspace.flush(Some(db), Free::Now),
         12 if keyspace.is_cluster() => _ = keyspace.flush_slot(db, key.slot, Free::Now),
-        13 => _ = keyspace.defrag_slice(Mover::of_everything(), Slice::begin(0), 1000),
+        13 => _ = keyspace.defragmenter().run_slice(Mover::of_everything(), Slice::begin(0), 1000),
         14 => {
             let copy = keyspace.peek(db, &key).expect("it exists").duplicate(other.bytes());
             keyspace.insert_record(other_db, &other, copy);
@@ -184,7 +184,7 @@ type Records = BTreeMap<(usize, Vec<u8>), Record>;
 
 fn records(keyspace: &Keyspace) -> Records {
     for db in 0..2 {
-        let expiring = keyspace.iter(db).filter_map(crate::keyspace::field_expiry::next_expiry);
+        let expiring = keyspace.iter(db).filter_map(crate::keyspace::expiry::fields::next_expiry);
         assert_eq!(keyspace.field_expiring_len(db), expiring.count());
     }
     let all = (0..2).flat_map(|db| keyspace.iter(db).map(move |record| (db, record)));
@@ -213,7 +213,7 @@ fn received(parts: &Receiver<Part>) -> Records {
 
 fn begin(keyspace: &mut Keyspace, meter: &Meter) -> Receiver<Part> {
     let (sender, parts) = channel();
-    keyspace.begin_snapshot(Box::new(ToThread(sender, meter.clone())), Accesses::None);
+    keyspace.snapshotter().begin(Box::new(ToThread(sender, meter.clone())), Accesses::None);
     parts
 }
 
@@ -234,15 +234,15 @@ proptest! {
             for _ in 0..changes {
                 change_both(&mut pair, rng.next_u64());
                 for _ in 0..rng.below(3) {
-                    pair[0].snapshot_step([0, 300, 10_000][rng.below(3) as usize]);
+                    pair[0].snapshotter().step([0, 300, 10_000][rng.below(3) as usize]);
                 }
             }
             match rng.below(8) {
-                0 => pair[0].cancel_snapshot(),
+                0 => pair[0].snapshotter().cancel(),
                 // The next snapshot cancels this one.
                 1 => continue,
                 _ => {
-                    while pair[0].snapshot_step(1000) != Step::Done {}
+                    while pair[0].snapshotter().step(1000) != Step::Done {}
                     assert_equal(&received(&parts), &expected);
                 }
             }
@@ -272,7 +272,7 @@ fn a_frozen_table_keeps_only_the_elements_that_have_changed() {
     }
     assert!((1..200).contains(&kept[0]), "{}", kept[0]);
     assert_eq!((kept[999], kept[3999]), (1000 * kept[0], 1000 * kept[0]));
-    while keyspace.snapshot_step(1000) != Step::Done {}
+    while keyspace.snapshotter().step(1000) != Step::Done {}
     assert_equal(&received(&parts), &expected);
 }
 
@@ -290,7 +290,7 @@ fn the_walk_misses_no_key_of_a_table_that_grows_and_shrinks() {
     (0..1000).for_each(|_| change(&mut keyspace, true));
     for grows in [true, false, false] {
         let (expected, parts) = (records(&keyspace), begin(&mut keyspace, &Meter::default()));
-        while keyspace.snapshot_step(10_000) != Step::Done {
+        while keyspace.snapshotter().step(10_000) != Step::Done {
             (0..20).for_each(|_| change(&mut keyspace, grows));
         }
         assert_equal(&received(&parts), &expected);

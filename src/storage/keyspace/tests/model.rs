@@ -217,7 +217,7 @@ impl Pair {
                 self.dbs.swap(0, 1);
             }
             Op::Defrag(elements_max) => {
-                self.keyspace.defrag_slice(
+                self.keyspace.defragmenter().run_slice(
                     Mover::of_everything(),
                     Slice::begin(0),
                     elements_max.into(),
@@ -340,7 +340,7 @@ impl Pair {
         let before = self.dbs.each_ref().map(BTreeMap::len).iter().sum::<usize>();
         // Garbage counts as free memory, so it would prevent the eviction.
         drop(self.keyspace.take_garbage());
-        self.keyspace.perform_evictions(&config, 2, || 0);
+        self.keyspace.eviction().run(&config, 2, || 0);
         let Pair { keyspace, dbs, .. } = self;
         for (db, model) in dbs.iter_mut().enumerate() {
             model.retain(|bytes, _| keyspace.peek_stored(db, &keyspace.key(bytes)).is_some());

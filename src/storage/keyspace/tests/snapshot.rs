@@ -196,8 +196,8 @@ impl Running {
         let (recorder, is_of_slots) =
             (Box::new(ToThread(sender, Meter::default())), slots.is_some());
         match slots {
-            Some(slots) => pair.keyspace.begin_slot_snapshot(recorder, slots),
-            None => pair.keyspace.begin_snapshot(recorder, Accesses::None),
+            Some(slots) => pair.keyspace.snapshotter().begin_slots(recorder, slots),
+            None => pair.keyspace.snapshotter().begin(recorder, Accesses::None),
         }
         Running { thread, expected, is_of_slots, saw_flush: false }
     }
@@ -231,7 +231,7 @@ proptest! {
                     pair.apply(op);
                 }
                 Act::Steps(steps) => {
-                    steps.into_iter().for_each(|bytes| _ = pair.keyspace.snapshot_step(bytes));
+                    steps.into_iter().for_each(|bytes| _ = pair.keyspace.snapshotter().step(bytes));
                 }
                 Act::Begin(tags) => {
                     let slots = if cluster { tags.map(slots_of_tags) } else { None };
@@ -239,7 +239,7 @@ proptest! {
                     given_up.into_iter().for_each(|snapshot| snapshot.end(false));
                 }
                 Act::Cancel => {
-                    pair.keyspace.cancel_snapshot();
+                    pair.keyspace.snapshotter().cancel();
                     running.take().into_iter().for_each(|snapshot| snapshot.end(false));
                 }
             }
@@ -248,7 +248,7 @@ proptest! {
             }
             pair.check();
         }
-        while pair.keyspace.snapshot_step(1000) != Step::Done {}
+        while pair.keyspace.snapshotter().step(1000) != Step::Done {}
         running.into_iter().for_each(|snapshot| snapshot.end(true));
         pair.check();
         prop_assert!(!pair.keyspace.is_in_snapshot());

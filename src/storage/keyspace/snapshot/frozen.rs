@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::audit::Scope;
-use super::slot_table::Probe;
-use super::snapshot::{Head, with_label};
-use super::{Key, Keyspace, Slot};
+use super::{Head, Snapshotter, with_label};
+use crate::keyspace::effects::audit::Scope;
+use crate::keyspace::tables::slot_table::Probe;
+use crate::keyspace::{Key, Slot};
 use crate::value::frozen::{Charge, Meter};
 use crate::value::{Value, ValueMut};
 
@@ -21,7 +21,7 @@ const LONG_QUEUE: usize = 8192;
 enum Home {
     /// The label of its database, and its key.
     Key(usize, Box<[u8]>),
-    /// Between two keys, inside [`Keyspace::move_key`].
+    /// Between two keys, inside `Keyspace::move_key`.
     Moving,
     Removed {
         value: Value,
@@ -37,7 +37,7 @@ struct Queued {
 }
 
 #[derive(Default)]
-pub(super) struct FrozenTables {
+pub(crate) struct FrozenTables {
     queue: VecDeque<Queued>,
     /// The number of tables that have left the queue. A table's *ticket* is this plus its index.
     passed: usize,
@@ -46,19 +46,19 @@ pub(super) struct FrozenTables {
     /// The ticket for [`Home::Moving`].
     moving: Option<usize>,
     /// The meter of the running snapshot.
-    pub(super) meter: Meter,
+    pub(crate) meter: Meter,
 }
 
 impl FrozenTables {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }
 
-    pub(super) fn is_long(&self) -> bool {
+    pub(crate) fn is_long(&self) -> bool {
         self.queue.len() >= LONG_QUEUE
     }
 
-    pub(super) fn push(&mut self, label: usize, head: Head) {
+    pub(crate) fn push(&mut self, label: usize, head: Head) {
         let home = Home::Key(label, head.key.clone());
         self.tickets.insert((label, head.key.clone()), self.passed + self.queue.len());
         self.queue.push_back(Queued { head: Some((label, head)), home });
@@ -70,7 +70,7 @@ impl FrozenTables {
 
     /// Takes over the frozen table of a key that is removed or overwritten, unless the table moves
     /// to another key. `take` takes the table out of its record.
-    pub(super) fn adopt(&mut self, label: usize, key: &[u8], take: impl FnOnce() -> Value) {
+    pub(crate) fn adopt(&mut self, label: usize, key: &[u8], take: impl FnOnce() -> Value) {
         if let Some(ticket) = self.tickets.remove(&(label, key.into())) {
             let value = take();
             let _charge = self.meter.charge(value.heap_bytes());
@@ -79,14 +79,14 @@ impl FrozenTables {
     }
 
     /// Notes that the frozen table of this key, if there is one, begins to move.
-    pub(super) fn begin_move(&mut self, label: usize, key: &[u8]) {
+    pub(crate) fn begin_move(&mut self, label: usize, key: &[u8]) {
         self.moving = self.tickets.remove(&(label, key.into()));
         if let Some(ticket) = self.moving {
             self.set_home(ticket, Home::Moving);
         }
     }
 
-    pub(super) fn end_move(&mut self, label: usize, key: &[u8]) {
+    pub(crate) fn end_move(&mut self, label: usize, key: &[u8]) {
         if let Some(ticket) = self.moving.take() {
             self.tickets.insert((label, key.into()), ticket);
             self.set_home(ticket, Home::Key(label, key.into()));
@@ -94,7 +94,7 @@ impl FrozenTables {
     }
 }
 
-impl Keyspace {
+impl Snapshotter<'_> {
     /// Gives the recorder about `bytes` more of the first frozen table.
     pub(super) fn read_frozen_table(&mut self, bytes: usize) {
         let Some(mut table) = self.snapshot.frozen.queue.pop_front() else { return };
@@ -115,7 +115,7 @@ impl Keyspace {
     /// Must be called before the recorder is dropped.
     pub(super) fn thaw_tables(&mut self) {
         if let Some(held) = self.snapshot.recorder().and_then(|it| it.cancel_table()) {
-            self.effects.bin.discard_kept(held, 0);
+            self.bin.discard_kept(held, 0);
         }
         while let Some(table) = self.snapshot.frozen.queue.pop_front() {
             self.thaw(table.home);
@@ -127,7 +127,7 @@ impl Keyspace {
         if let Some(frozen) = self.table_at(&mut home).and_then(ValueMut::thaw)
             && let bytes @ 1.. = frozen.heap_bytes()
         {
-            self.effects.bin.discard_kept(frozen, bytes);
+            self.bin.discard_kept(frozen, bytes);
         }
         self.snapshot.frozen.passed += 1;
         match home {
@@ -135,7 +135,7 @@ impl Keyspace {
             Home::Moving => unreachable!("nothing else happens during a move"),
             Home::Removed { value, .. } => {
                 let bytes = value.heap_bytes();
-                self.effects.bin.discard_kept(Box::new(value), bytes);
+                self.bin.discard_kept(Box::new(value), bytes);
             }
         }
     }
@@ -144,9 +144,9 @@ impl Keyspace {
         let _own_work = Scope::unlimited();
         match home {
             Home::Key(label, name) => {
-                let (db, key) = (with_label(&mut self.dbs, *label)?, Key::new(name, self.cluster));
+                let (db, key) = (with_label(self.dbs, *label)?, Key::new(name, self.cluster));
                 // With the time `i64::MIN`, no key counts as expired.
-                match db.probe(&key, i64::MIN, &mut self.snapshot) {
+                match db.probe(&key, i64::MIN, self.snapshot) {
                     Probe::Live(record) => record.into_boxed_mut(),
                     Probe::Expired(_) | Probe::Vacant => None,
                 }
@@ -158,17 +158,17 @@ impl Keyspace {
 
     /// Takes over the frozen tables of a database, or of one of its slots, before all its keys are
     /// removed at once.
-    pub(super) fn adopt_frozen_tables(&mut self, db: usize, slot: Option<Slot>) {
+    pub(in crate::keyspace) fn adopt_frozen_tables(&mut self, db: usize, slot: Option<Slot>) {
         let (_own_work, label) = (Scope::unlimited(), self.dbs[db].label());
         for index in 0..self.snapshot.frozen.queue.len() {
             let name = match &self.snapshot.frozen.queue[index].home {
                 Home::Key(at, name) if *at == label => name.clone(),
                 _ => continue,
             };
-            let key = self.key(&name);
-            if slot.is_none_or(|slot| slot == self.slot_of(db, &key))
-                && let Probe::Live(mut record) =
-                    self.dbs[db].probe(&key, i64::MIN, &mut self.snapshot)
+            let key = Key::new(&name, self.cluster);
+            let key_slot = self.sharding.slot_of_db(db).unwrap_or(key.slot);
+            if slot.is_none_or(|slot| slot == key_slot)
+                && let Probe::Live(mut record) = self.dbs[db].probe(&key, i64::MIN, self.snapshot)
             {
                 record.give_up();
             }

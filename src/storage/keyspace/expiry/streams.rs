@@ -6,13 +6,13 @@ use std::collections::BTreeSet;
 
 use base::limits::FIELDS_EXPIRED_PER_STEP;
 
-use super::expiry_index::ExpiryIndex;
-use super::slot_table::Probe;
-use super::{Key, Keyspace};
+use super::index::ExpiryIndex;
+use crate::keyspace::tables::slot_table::Probe;
+use crate::keyspace::{Key, Keyspace};
 use crate::value::{Record, ValueMut, ValueRef};
 
 #[derive(Debug, Default)]
-pub(super) struct StreamIndex {
+pub(crate) struct StreamIndex {
     /// The streams with a state of idempotent XADD, by the next check of their records.
     idempotent: ExpiryIndex,
     /// The streams with released entries.
@@ -20,12 +20,12 @@ pub(super) struct StreamIndex {
 }
 
 impl StreamIndex {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.idempotent.is_empty() && self.released.is_empty()
     }
 
     /// Adds, updates or removes the entries of a record.
-    pub(super) fn note(&mut self, record: &Record) {
+    pub(crate) fn note(&mut self, record: &Record) {
         let key = record.key();
         let ValueRef::Stream(stream) = record.value() else { return self.forget(key) };
         match stream.idempotency() {
@@ -42,7 +42,7 @@ impl StreamIndex {
         }
     }
 
-    pub(super) fn forget(&mut self, key: &[u8]) {
+    pub(crate) fn forget(&mut self, key: &[u8]) {
         self.idempotent.forget(key);
         self.released.remove(key);
     }

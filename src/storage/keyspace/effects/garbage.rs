@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use base::alloc;
 use base::limits::{FREE_NOW_BYTES_MAX, FREE_NOW_EFFORT_MAX, LAZYFREE_THRESHOLD};
 
-use super::db::Tables;
-use super::slot_table::SlotTable;
+use crate::keyspace::tables::db::Tables;
+use crate::keyspace::tables::slot_table::SlotTable;
 use crate::value::{Record, Value};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -62,7 +62,7 @@ struct Freed {
 }
 
 impl Garbage {
-    pub(super) fn tables(&self) -> &[SlotTable] {
+    pub(in crate::keyspace) fn tables(&self) -> &[SlotTable] {
         match &self.contents {
             Some(Contents::Tables(tables)) => tables,
             Some(Contents::Value(_) | Contents::Kept(_)) | None => &[],
@@ -87,7 +87,7 @@ impl Drop for Garbage {
 
 /// Garbage that waits for the helper thread, and counters.
 #[derive(Default)]
-pub(super) struct Bin {
+pub(crate) struct Bin {
     waiting: Vec<Garbage>,
     discarded: Size,
     freed: Arc<Freed>,
@@ -96,40 +96,40 @@ pub(super) struct Bin {
 }
 
 impl Bin {
-    pub(super) fn take(&mut self) -> Vec<Garbage> {
+    pub(crate) fn take(&mut self) -> Vec<Garbage> {
         std::mem::take(&mut self.waiting)
     }
 
-    pub(super) fn is_pending(&self) -> bool {
+    pub(crate) fn is_pending(&self) -> bool {
         self.discarded.pieces > self.freed.pieces.load(Relaxed)
     }
 
     /// Returns the number of objects that were discarded lazily and are not freed yet (INFO:
     /// lazyfree_pending_objects).
-    pub(super) fn pending_objects(&self) -> usize {
+    pub(crate) fn pending_objects(&self) -> usize {
         self.discarded.objects.saturating_sub(self.freed.objects.load(Relaxed))
     }
 
-    pub(super) fn pending_bytes(&self) -> usize {
+    pub(crate) fn pending_bytes(&self) -> usize {
         self.discarded.bytes.saturating_sub(self.freed.bytes.load(Relaxed))
     }
 
     /// Returns the number of objects that were freed lazily (INFO: lazyfreed_objects).
-    pub(super) fn freed_objects(&self) -> usize {
+    pub(crate) fn freed_objects(&self) -> usize {
         self.freed.objects.load(Relaxed) - self.freed_before
     }
 
-    pub(super) fn reset_stats(&mut self) {
+    pub(crate) fn reset_stats(&mut self) {
         self.freed_before = self.freed.objects.load(Relaxed);
     }
 
-    pub(super) fn discard_record(&mut self, record: Record, free: Free) {
+    pub(crate) fn discard_record(&mut self, record: Record, free: Free) {
         if let Some(value) = record.into_boxed() {
             self.discard_value(value, free);
         }
     }
 
-    pub(super) fn discard_value(&mut self, value: Value, free: Free) {
+    pub(crate) fn discard_value(&mut self, value: Value, free: Free) {
         let effort = value.free_effort();
         let lazily = free == Free::Lazily && effort > LAZYFREE_THRESHOLD;
         let bytes = value.heap_bytes();
@@ -139,18 +139,18 @@ impl Bin {
     }
 
     /// Discards data that was kept for a snapshot.
-    pub(super) fn discard_kept(&mut self, kept: Box<dyn Send>, bytes: usize) {
+    pub(crate) fn discard_kept(&mut self, kept: Box<dyn Send>, bytes: usize) {
         self.push(Contents::Kept(kept), 0, bytes);
     }
 
     /// Wraps whole tables with `keys` keys, so that the caller can decide who frees them.
-    pub(super) fn wrap_tables(&mut self, tables: Tables, keys: usize, free: Free) -> Garbage {
+    pub(crate) fn wrap_tables(&mut self, tables: Tables, keys: usize, free: Free) -> Garbage {
         let objects = if free == Free::Lazily { keys } else { 0 };
         self.wrap(Contents::Tables(tables), objects, 0)
     }
 
     /// Discards whole tables with `keys` keys.
-    pub(super) fn discard_tables(&mut self, tables: Tables, keys: usize, free: Free) {
+    pub(crate) fn discard_tables(&mut self, tables: Tables, keys: usize, free: Free) {
         if tables.is_empty() {
             return;
         }

@@ -9,7 +9,7 @@ use bitflags::bitflags;
 
 use super::audit::{self, Use};
 use super::events::EventClass;
-use super::{Key, Keyspace};
+use crate::keyspace::{Key, Keyspace};
 
 /// The memory in bytes that each list of the journal keeps between commands.
 const KEPT_BYTES: usize = 16 * 1024;
@@ -80,19 +80,19 @@ impl Changes {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Journal {
+pub(crate) struct Journal {
     listeners: Listeners,
     changes: Changes,
 }
 
 impl Journal {
     #[inline]
-    pub(super) fn has_listeners(&self) -> bool {
+    pub(crate) fn has_listeners(&self) -> bool {
         !self.listeners.is_empty()
     }
 
     #[inline]
-    pub(super) fn note_key(&mut self, db: usize, key: &[u8], cause: Cause) {
+    pub(crate) fn note_key(&mut self, db: usize, key: &[u8], cause: Cause) {
         if cause == Cause::Command {
             audit::key(key, Use::Change);
         }
@@ -109,7 +109,7 @@ impl Journal {
 
     /// These changes are rare, so they need no listener. An index from a file listens only when its
     /// scan begins, but must follow an earlier SWAPDB.
-    pub(super) fn note(&mut self, change: Change) {
+    pub(crate) fn note(&mut self, change: Change) {
         self.changes.push(change, b"");
     }
 }
@@ -156,7 +156,7 @@ impl Keyspace {
 
     /// Redis: signalModifiedKey.
     #[inline]
-    pub(super) fn signal_modified(&mut self, db: usize, key: &Key<'_>) {
+    pub(in crate::keyspace) fn signal_modified(&mut self, db: usize, key: &Key<'_>) {
         if !self.effects.watched.is_empty() {
             let exists = self.dbs[db].get(key).is_some();
             self.effects.watched.touch(db, key.bytes, exists);

@@ -14,13 +14,13 @@ use base::resp::Blob;
 use base::rng::Rng;
 use base::slots::Slot;
 
-use super::Key;
-use super::field_expiry::ExpiringHashes;
 use super::slot_counts::SlotCounts;
-use super::snapshot::Snapshot;
-use super::streams::StreamIndex;
 use crate::data::hashtable::{Entry, Found, Iter, Lookup, Stats, Table};
 use crate::data::prefetch::prefetch;
+use crate::keyspace::Key;
+use crate::keyspace::expiry::fields::ExpiringHashes;
+use crate::keyspace::expiry::streams::StreamIndex;
+use crate::keyspace::snapshot::Snapshot;
 use crate::value::record::Mark;
 use crate::value::{NewValue, Record, Text, Type, Value, ValueMut, ValueRef};
 
@@ -104,18 +104,18 @@ fn is_listable(record: &Record) -> bool {
 
 /// Counts of a database: its keys, the keys that expire, and the hashes with fields that expire.
 #[derive(Default)]
-pub(super) struct Counts {
-    pub(super) keys: SlotCounts,
-    pub(super) expires: SlotCounts,
+pub(crate) struct Counts {
+    pub(crate) keys: SlotCounts,
+    pub(crate) expires: SlotCounts,
     /// The hashes with fields that expire, in all slots.
-    pub(super) fields: ExpiringHashes,
-    pub(super) streams: StreamIndex,
+    pub(crate) fields: ExpiringHashes,
+    pub(crate) streams: StreamIndex,
     /// The number that the database had when the last snapshot began. SWAPDB does not change it.
-    pub(super) label: usize,
+    pub(crate) label: usize,
 }
 
 impl Counts {
-    pub(super) fn new(slots: usize, label: usize) -> Self {
+    pub(crate) fn new(slots: usize, label: usize) -> Self {
         Counts {
             keys: SlotCounts::new(slots),
             expires: SlotCounts::new(slots),
@@ -159,14 +159,14 @@ impl Counts {
     }
 
     /// Removes all records of a slot from the lists of hashes and streams.
-    pub(super) fn forget_table(&mut self, slot: Slot, table: &SlotTable) {
+    pub(crate) fn forget_table(&mut self, slot: Slot, table: &SlotTable) {
         if !self.fields.is_empty() || !self.streams.is_empty() {
             table.iter().for_each(|record| self.forget(slot, record));
         }
     }
 
     #[inline]
-    pub(super) fn of(&self, which: TableKind) -> &SlotCounts {
+    pub(crate) fn of(&self, which: TableKind) -> &SlotCounts {
         match which {
             TableKind::Keys => &self.keys,
             TableKind::Expires => &self.expires,
@@ -176,7 +176,7 @@ impl Counts {
 
 /// Selects one of the two tables of a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum TableKind {
+pub(crate) enum TableKind {
     Keys,
     /// Keys with an expiry.
     Expires,
@@ -187,7 +187,7 @@ pub(super) enum TableKind {
 /// Invariant: `expires` contains an alias for every record in `keys` with an expiry, and no other
 /// aliases.
 #[derive(Default)]
-pub(super) struct SlotTable {
+pub(crate) struct SlotTable {
     // This field is dropped first, while the records still exist.
     expires: Table<Alias>,
     keys: Table<Record>,
@@ -195,7 +195,7 @@ pub(super) struct SlotTable {
 
 const _: () = assert!(size_of::<SlotTable>() == 64);
 
-pub(super) enum Probe<'t> {
+pub(crate) enum Probe<'t> {
     Live(RecordMut<'t>),
     Expired(Removable<'t>),
     Vacant,
@@ -203,18 +203,18 @@ pub(super) enum Probe<'t> {
 
 impl SlotTable {
     /// Reserves space in an empty slot for `keys` keys, `expires` of which expire.
-    pub(super) fn reserve(&mut self, keys: usize, expires: usize) {
+    pub(crate) fn reserve(&mut self, keys: usize, expires: usize) {
         self.keys.reserve(keys);
         self.expires.reserve(expires);
     }
 
     #[inline]
-    pub(super) fn get(&self, key: &Key<'_>) -> Option<&Record> {
+    pub(crate) fn get(&self, key: &Key<'_>) -> Option<&Record> {
         self.keys.get(key.hash, key.bytes)
     }
 
     /// Finds a hash that is listed with this time, by the low bits of its key's hash.
-    pub(super) fn listed_hash(&self, low_bits: u32, at_ms: i64) -> Option<&Record> {
+    pub(crate) fn listed_hash(&self, low_bits: u32, at_ms: i64) -> Option<&Record> {
         self.keys.bucket(low_bits).find(|record| {
             hash(record.key()) as u32 == low_bits && Listing::of(record) == Listing::Hash(at_ms)
         })
@@ -222,7 +222,7 @@ impl SlotTable {
 
     /// Looks up `key`. The result can change or remove the record.
     #[inline]
-    pub(super) fn probe<'t>(
+    pub(crate) fn probe<'t>(
         &'t mut self,
         key: &Key<'_>,
         now_ms: i64,
@@ -239,7 +239,7 @@ impl SlotTable {
     }
 
     /// Stores a record. Returns the old record of the key.
-    pub(super) fn insert(
+    pub(crate) fn insert(
         &mut self,
         key: &Key<'_>,
         mut record: Record,
@@ -258,7 +258,7 @@ impl SlotTable {
     }
 
     /// Looks up `key` for removal, even if it has expired.
-    pub(super) fn removable<'t>(
+    pub(crate) fn removable<'t>(
         &'t mut self,
         key: &Key<'_>,
         bookkeeping: Bookkeeping<'t>,
@@ -271,21 +271,21 @@ impl SlotTable {
     }
 
     /// Gives back a little of the room that `reserve` has made in vain.
-    pub(super) fn shrink_step(&mut self) {
+    pub(crate) fn shrink_step(&mut self) {
         self.keys.shrink_step();
         self.expires.shrink_step();
     }
 
-    pub(super) fn expiring_buckets(&self) -> usize {
+    pub(crate) fn expiring_buckets(&self) -> usize {
         self.expires.buckets()
     }
 
-    pub(super) fn iter(&self) -> Iter<'_, Record> {
+    pub(crate) fn iter(&self) -> Iter<'_, Record> {
         self.keys.iter()
     }
 
     /// Visits one bucket of a table. Returns the cursor of the next bucket.
-    pub(super) fn scan(&self, of: TableKind, cursor: u64, mut visit: impl FnMut(&Record)) -> u64 {
+    pub(crate) fn scan(&self, of: TableKind, cursor: u64, mut visit: impl FnMut(&Record)) -> u64 {
         match of {
             TableKind::Keys => self.keys.scan(cursor, visit),
             TableKind::Expires => self.expires.scan(cursor, |alias| visit(&alias.0)),
@@ -293,12 +293,12 @@ impl SlotTable {
     }
 
     /// Prefetches the memory that the next calls of [`SlotTable::relocate`] read.
-    pub(super) fn prefetch_visits(&self, cursor: u64) {
+    pub(crate) fn prefetch_visits(&self, cursor: u64) {
         self.keys.prefetch_scan(cursor);
     }
 
     /// Returns the prefetched records of some buckets, and the cursor of the next bucket.
-    pub(super) fn records_at(&mut self, cursor: u64) -> (Vec<Marked<'_>>, u64) {
+    pub(crate) fn records_at(&mut self, cursor: u64) -> (Vec<Marked<'_>>, u64) {
         let (records, next) = self.keys.scan_many_mut(cursor);
         for record in &records {
             prefetch(record.address());
@@ -310,7 +310,7 @@ impl SlotTable {
     /// Moves the memory of one bucket out of sparse pages. Passes each record to `visit`, together
     /// with whether the record has moved. `visit` may move the value, but not the record. Returns
     /// the cursor of the next bucket.
-    pub(super) fn relocate(
+    pub(crate) fn relocate(
         &mut self,
         of: TableKind,
         cursor: u64,
@@ -334,14 +334,14 @@ impl SlotTable {
         })
     }
 
-    pub(super) fn random(&self, of: TableKind, rng: &mut Rng) -> Option<&Record> {
+    pub(crate) fn random(&self, of: TableKind, rng: &mut Rng) -> Option<&Record> {
         match of {
             TableKind::Keys => self.keys.random(rng),
             TableKind::Expires => self.expires.random(rng).map(|alias| &*alias.0),
         }
     }
 
-    pub(super) fn sample(
+    pub(crate) fn sample(
         &self,
         of: TableKind,
         rng: &mut Rng,
@@ -355,16 +355,16 @@ impl SlotTable {
     }
 
     #[inline]
-    pub(super) fn prefetch_bucket(&self, hash: u64) {
+    pub(crate) fn prefetch_bucket(&self, hash: u64) {
         self.keys.prefetch_bucket(hash);
     }
 
     #[inline]
-    pub(super) fn prefetch_record(&self, hash: u64) {
+    pub(crate) fn prefetch_record(&self, hash: u64) {
         self.keys.prefetch_entry(hash);
     }
 
-    pub(super) fn stats(&self, of: TableKind) -> Stats {
+    pub(crate) fn stats(&self, of: TableKind) -> Stats {
         match of {
             TableKind::Keys => self.keys.stats(),
             TableKind::Expires => self.expires.stats(),
@@ -372,7 +372,7 @@ impl SlotTable {
     }
 
     /// Returns the memory of a table in bytes, without the records.
-    pub(super) fn bytes(&self, of: TableKind) -> usize {
+    pub(crate) fn bytes(&self, of: TableKind) -> usize {
         match of {
             TableKind::Keys => self.keys.heap_bytes(),
             TableKind::Expires => self.expires.heap_bytes(),
@@ -381,7 +381,7 @@ impl SlotTable {
 }
 
 /// The database's counts and the snapshot. Changing a record may affect both.
-pub(super) type Bookkeeping<'t> = (&'t mut Counts, &'t mut Snapshot);
+pub(crate) type Bookkeeping<'t> = (&'t mut Counts, &'t mut Snapshot);
 
 /// Everything outside a record that a change of the record may affect.
 struct Place<'t> {
@@ -404,7 +404,7 @@ impl<'t> Place<'t> {
 }
 
 /// A record in its table. Only its mark may change, and its value may move to other memory.
-pub(super) struct Marked<'t>(&'t mut Record);
+pub(crate) struct Marked<'t>(&'t mut Record);
 
 impl Deref for Marked<'_> {
     type Target = Record;
@@ -417,17 +417,17 @@ impl Deref for Marked<'_> {
 
 impl Marked<'_> {
     #[inline]
-    pub(super) fn set_mark(&mut self, mark: Mark) {
+    pub(crate) fn set_mark(&mut self, mark: Mark) {
         self.0.set_mark(mark);
     }
 
     /// Calls [`Snapshot::keep`], which never moves the record.
-    pub(super) fn keep(&mut self, snapshot: &mut Snapshot, label: usize) {
+    pub(crate) fn keep(&mut self, snapshot: &mut Snapshot, label: usize) {
         snapshot.keep(label, self.0, false);
     }
 
     /// Moves some allocations of the value: see [`Record::relocate_value`].
-    pub(super) fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
+    pub(crate) fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         self.0.relocate_value(cursor, mover)
     }
 }
@@ -464,7 +464,7 @@ impl<'t> RecordMut<'t> {
     /// Gives the old record to the snapshot. Must be called before the value is edited or the
     /// expiry changes.
     #[inline]
-    pub(super) fn keep(&mut self) {
+    pub(in crate::keyspace) fn keep(&mut self) {
         if self.place.snapshot.is_active() {
             self.keep_now(false);
         }
@@ -482,7 +482,7 @@ impl<'t> RecordMut<'t> {
     /// Must be called before the value is replaced or the record is removed. Does the same as
     /// [`RecordMut::keep`]. The snapshot also takes a frozen table, and leaves an empty one.
     #[inline]
-    pub(super) fn give_up(&mut self) {
+    pub(in crate::keyspace) fn give_up(&mut self) {
         if self.place.snapshot.is_active() {
             self.give_up_now();
         }
@@ -500,7 +500,7 @@ impl<'t> RecordMut<'t> {
     }
 
     /// Moves some allocations of the value: see [`Record::relocate_value`].
-    pub(super) fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
+    pub(in crate::keyspace) fn relocate_value(&mut self, cursor: u64, mover: &mut Mover) -> u64 {
         self.record.relocate_value(cursor, mover)
     }
 
@@ -510,7 +510,7 @@ impl<'t> RecordMut<'t> {
     }
 
     /// Whether a change would make the snapshot copy the record.
-    pub(super) fn needs_copy(&self) -> bool {
+    pub(in crate::keyspace) fn needs_copy(&self) -> bool {
         !self.is_kept() && !self.place.snapshot.avoids_copy(self.record)
     }
 
@@ -555,7 +555,11 @@ impl<'t> RecordMut<'t> {
 
     /// Removes at most `max` fields of a hash that expired before `now_ms`. Returns their names
     /// and whether the hash is empty now.
-    pub(super) fn expire_fields(&mut self, now_ms: i64, max: usize) -> (Vec<Box<[u8]>>, bool) {
+    pub(in crate::keyspace) fn expire_fields(
+        &mut self,
+        now_ms: i64,
+        max: usize,
+    ) -> (Vec<Box<[u8]>>, bool) {
         self.keep();
         let removed = match self.record.boxed_mut() {
             Some(ValueMut::Hash(hash)) => {
@@ -569,7 +573,7 @@ impl<'t> RecordMut<'t> {
     }
 
     /// Removes a field of a hash if it expired before `now_ms`. Returns whether it was removed.
-    pub(super) fn expire_field(&mut self, field: &[u8], now_ms: i64) -> bool {
+    pub(in crate::keyspace) fn expire_field(&mut self, field: &[u8], now_ms: i64) -> bool {
         self.keep();
         match self.record.boxed_mut() {
             Some(ValueMut::Hash(hash)) => hash.remove_if_due(field, now_ms),
@@ -578,14 +582,18 @@ impl<'t> RecordMut<'t> {
     }
 
     /// Updates the database's lists of hashes and streams.
-    pub(super) fn update_lists(&mut self) {
+    pub(in crate::keyspace) fn update_lists(&mut self) {
         let old = Listing::of(self.record);
         self.place.counts.note(self.place.slot, self.place.hash, old, self.record);
     }
 
     /// Replaces the value and the expiry.
     #[inline]
-    pub(super) fn assign(&mut self, value: NewValue<'_>, expire_at: Option<i64>) -> Option<Value> {
+    pub(in crate::keyspace) fn assign(
+        &mut self,
+        value: NewValue<'_>,
+        expire_at: Option<i64>,
+    ) -> Option<Value> {
         self.give_up();
         // Most strings replace one of similar length.
         if let (NewValue::Bytes(bytes), None) = (&value, expire_at)
@@ -596,7 +604,7 @@ impl<'t> RecordMut<'t> {
         self.edit(|record| record.assign(value, expire_at))
     }
 
-    pub(super) fn set_expire(&mut self, expire_at: Option<i64>) {
+    pub(in crate::keyspace) fn set_expire(&mut self, expire_at: Option<i64>) {
         self.keep();
         self.edit(|record| record.set_expire(expire_at));
     }
@@ -629,22 +637,22 @@ impl<'t> RecordMut<'t> {
 }
 
 /// A record in its table that can only be removed.
-pub(super) struct Removable<'t> {
+pub(crate) struct Removable<'t> {
     found: Found<'t, Record>,
     place: Place<'t>,
 }
 
 impl Removable<'_> {
-    pub(super) fn is_expired(&self, now_ms: i64) -> bool {
+    pub(crate) fn is_expired(&self, now_ms: i64) -> bool {
         self.found.get().is_expired(now_ms)
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.found.get().heap_bytes()
     }
 
     /// The snapshot takes a frozen table. Then the returned record has an empty one.
-    pub(super) fn remove(mut self) -> Record {
+    pub(crate) fn remove(mut self) -> Record {
         if self.place.snapshot.is_active() {
             let Place { expires, counts, snapshot, hash, slot } = &mut self.place;
             let place = Place { expires, counts, snapshot, hash: *hash, slot: *slot };

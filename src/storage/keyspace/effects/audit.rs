@@ -75,7 +75,7 @@ impl Drop for Scope {
 
 /// Reports the use of one key.
 #[inline(always)]
-pub(super) fn key(key: &[u8], used: Use) {
+pub(crate) fn key(key: &[u8], used: Use) {
     if cfg!(debug_assertions) {
         check(Some(key), used);
     }
@@ -83,14 +83,14 @@ pub(super) fn key(key: &[u8], used: Use) {
 
 /// Reports the use of keys without their names, for example by SCAN or FLUSHDB.
 #[inline(always)]
-pub(super) fn any_key(used: Use) {
+pub(crate) fn any_key(used: Use) {
     if cfg!(debug_assertions) {
         check(None, used);
     }
 }
 
 #[inline(always)]
-pub(super) fn note_journaled(key: &[u8]) {
+pub(crate) fn note_journaled(key: &[u8]) {
     if cfg!(debug_assertions) {
         ALLOWED.with_borrow_mut(|allowed| {
             if let Some(Allowed { keys, journaled, .. }) = allowed {

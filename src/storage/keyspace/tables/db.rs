@@ -11,16 +11,16 @@ use base::rng::Rng;
 use base::slots::Slot;
 use base::slots::SlotSet;
 
-use super::Key;
-use super::audit::{self, Use};
-use super::field_expiry::{ExpiringHashes, next_expiry};
 use super::slot_counts::SlotCounts;
 use super::slot_table::{Counts, Marked, Probe, Removable, SlotTable, TableKind};
-use super::snapshot::Snapshot;
-use super::streams::StreamIndex;
 use crate::data::deadlines::Deadline;
 use crate::data::hashtable::Stats;
 use crate::data::prefetch::prefetch;
+use crate::keyspace::Key;
+use crate::keyspace::effects::audit::{self, Use};
+use crate::keyspace::expiry::fields::{ExpiringHashes, next_expiry};
+use crate::keyspace::expiry::streams::StreamIndex;
+use crate::keyspace::snapshot::Snapshot;
 use crate::value::Record;
 
 const SLOT_BITS: u32 = SLOTS.trailing_zeros();
@@ -28,7 +28,7 @@ const SLOT_BITS: u32 = SLOTS.trailing_zeros();
 const _: () = assert!(SLOTS.is_power_of_two());
 
 /// The tables of a database, in the order of the slots.
-pub(super) type Tables = Vec<SlotTable>;
+pub(crate) type Tables = Vec<SlotTable>;
 
 pub struct Db {
     /// The number of slots: 1 or `SLOTS`.
@@ -41,7 +41,7 @@ pub struct Db {
     /// The hidden slots, for counts that are created later.
     hidden: Option<Arc<SlotSet>>,
     /// The moving average of the keys' time to live, in milliseconds (INFO: avg_ttl).
-    pub(super) avg_ttl: i64,
+    pub(in crate::keyspace) avg_ttl: i64,
     expiry_walk: ExpiryWalk,
 }
 
@@ -66,7 +66,7 @@ struct ExpiryWalk {
 }
 
 impl Db {
-    pub(super) fn new(slots: usize, only_slot: Option<Slot>) -> Self {
+    pub(crate) fn new(slots: usize, only_slot: Option<Slot>) -> Self {
         Db {
             slots,
             only_slot,
@@ -79,7 +79,7 @@ impl Db {
     }
 
     /// An empty database of the same kind.
-    pub(super) fn new_alike(&self) -> Db {
+    pub(crate) fn new_alike(&self) -> Db {
         Db::new(self.slots, self.only_slot)
     }
 
@@ -95,43 +95,43 @@ impl Db {
     }
 
     #[inline]
-    pub(super) fn counts(&self, of: TableKind) -> &SlotCounts {
+    pub(crate) fn counts(&self, of: TableKind) -> &SlotCounts {
         self.counts.of(of)
     }
 
     /// The hashes with fields that expire.
     #[inline]
-    pub(super) fn field_expiries(&self) -> &ExpiringHashes {
+    pub(crate) fn field_expiries(&self) -> &ExpiringHashes {
         &self.counts.fields
     }
 
     #[inline]
-    pub(super) fn streams(&self) -> &StreamIndex {
+    pub(crate) fn streams(&self) -> &StreamIndex {
         &self.counts.streams
     }
 
     /// Whether a key has a hash with a field that expires before `now_ms`.
     #[inline]
-    pub(super) fn has_due_fields(&self, key: &Key<'_>, now_ms: i64) -> bool {
+    pub(crate) fn has_due_fields(&self, key: &Key<'_>, now_ms: i64) -> bool {
         self.counts.fields.get(0).is_some_and(|first| first.at_ms < now_ms)
             && self.get(key).and_then(next_expiry).is_some_and(|at_ms| at_ms < now_ms)
     }
 
     /// Returns a hash that has this entry in [`Db::field_expiries`].
-    pub(super) fn listed_hash(&self, deadline: Deadline<(Slot, u32)>) -> &Record {
+    pub(crate) fn listed_hash(&self, deadline: Deadline<(Slot, u32)>) -> &Record {
         let (slot, low_bits) = deadline.hint;
         let found = self.tables[slot.index()].listed_hash(low_bits, deadline.at_ms);
         found.expect("each deadline has a hash")
     }
 
     #[inline]
-    pub(super) fn get(&self, key: &Key<'_>) -> Option<&Record> {
+    pub(crate) fn get(&self, key: &Key<'_>) -> Option<&Record> {
         audit::key(key.bytes, Use::Read);
         self.table(self.place(key).slot)?.get(key)
     }
 
     #[inline]
-    pub(super) fn probe<'t>(
+    pub(crate) fn probe<'t>(
         &'t mut self,
         key: &Key<'_>,
         now_ms: i64,
@@ -155,7 +155,7 @@ impl Db {
         }
     }
 
-    pub(super) fn set_hidden(&mut self, hidden: Option<Arc<SlotSet>>) {
+    pub(crate) fn set_hidden(&mut self, hidden: Option<Arc<SlotSet>>) {
         for slot in self.hidden.iter().chain(&hidden).flat_map(|slots| slots.iter()) {
             let is_hidden = hidden.as_ref().is_some_and(|hidden| hidden.contains(slot));
             self.counts.keys.set_hidden(slot, is_hidden);
@@ -165,13 +165,13 @@ impl Db {
     }
 
     /// The number of keys, including hidden ones.
-    pub(super) fn stored_keys(&self) -> usize {
+    pub(crate) fn stored_keys(&self) -> usize {
         self.counts.keys.total() + self.counts.keys.hidden_total()
     }
 
     /// Reserves space for `keys` keys, `expires` of which expire. Does this only for an empty
     /// database of a standalone node. In cluster mode, the number of keys per slot is not known.
-    pub(super) fn reserve(&mut self, keys: usize, expires: usize) {
+    pub(crate) fn reserve(&mut self, keys: usize, expires: usize) {
         if self.slots == 1 && self.counts.keys.total() == 0 && keys > 0 {
             self.make_tables();
             self.tables[0].reserve(keys, expires);
@@ -179,7 +179,7 @@ impl Db {
     }
 
     /// Stores a record. Returns the old record of the key.
-    pub(super) fn insert(
+    pub(crate) fn insert(
         &mut self,
         key: &Key<'_>,
         record: Record,
@@ -192,7 +192,7 @@ impl Db {
     }
 
     /// Looks up `key` for removal, even if it has expired.
-    pub(super) fn removable<'t>(
+    pub(crate) fn removable<'t>(
         &'t mut self,
         key: &Key<'_>,
         snapshot: &'t mut Snapshot,
@@ -203,7 +203,7 @@ impl Db {
     }
 
     /// Takes out all tables. The database is empty afterwards.
-    pub(super) fn take_tables(&mut self) -> Tables {
+    pub(crate) fn take_tables(&mut self) -> Tables {
         audit::any_key(Use::Change);
         let mut emptied = Db { hidden: self.hidden.take(), ..self.new_alike() };
         emptied.set_label(self.label());
@@ -212,16 +212,16 @@ impl Db {
 
     /// Returns the index of this database at the start of the last snapshot. SWAPDB may have
     /// changed the index since then.
-    pub(super) fn label(&self) -> usize {
+    pub(crate) fn label(&self) -> usize {
         self.counts.label
     }
 
-    pub(super) fn set_label(&mut self, label: usize) {
+    pub(crate) fn set_label(&mut self, label: usize) {
         self.counts.label = label;
     }
 
     /// Takes out the table of a slot. The slot is empty afterwards.
-    pub(super) fn take_slot(&mut self, slot: Slot) -> Option<SlotTable> {
+    pub(crate) fn take_slot(&mut self, slot: Slot) -> Option<SlotTable> {
         audit::any_key(Use::Change);
         let table = std::mem::take(self.tables.get_mut(slot.index())?);
         self.counts.keys.clear_slot(slot);
@@ -230,14 +230,14 @@ impl Db {
         Some(table)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Record> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
         audit::any_key(Use::Read);
         let next = |from| self.counts.keys.next_used(from);
         let slots = std::iter::successors(next(Slot(0)), move |slot| next(Slot(slot.0 + 1)));
         slots.flat_map(|slot| self.tables[slot.index()].iter())
     }
 
-    pub(super) fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
+    pub(crate) fn iter_slot(&self, slot: Slot) -> impl Iterator<Item = &Record> {
         audit::any_key(Use::Read);
         self.table(slot).into_iter().flat_map(SlotTable::iter)
     }
@@ -245,7 +245,7 @@ impl Db {
     /// Visits one bucket and returns the cursor of the next one. A scan begins with the cursor 0
     /// and has ended when 0 is returned. In cluster mode, the low bits of a cursor are the slot.
     /// Any cursor is valid.
-    pub(super) fn scan_bucket(
+    pub(crate) fn scan_bucket(
         &self,
         of: TableKind,
         cursor: u64,
@@ -258,13 +258,13 @@ impl Db {
     }
 
     /// Works like [`Db::scan_bucket`] for all keys, also in hidden slots.
-    pub(super) fn scan_stored_bucket(&self, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
+    pub(crate) fn scan_stored_bucket(&self, cursor: u64, visit: impl FnMut(&Record)) -> u64 {
         let Some((slot, position)) = self.place_of(Among::Stored(None), cursor) else { return 0 };
         self.cursor_of(Among::Stored(None), slot, self.scan_slot_bucket(slot, position, visit))
     }
 
     /// Visits one bucket of the keys of a slot. Returns the next cursor in this slot, or 0.
-    pub(super) fn scan_slot_bucket(
+    pub(crate) fn scan_slot_bucket(
         &self,
         slot: Slot,
         cursor: u64,
@@ -276,7 +276,7 @@ impl Db {
 
     /// Prefetches the memory that the next calls of [`Db::relocate_bucket`] read. Stops at the end
     /// of a slot.
-    pub(super) fn prefetch_visits(&self, cursor: u64) {
+    pub(crate) fn prefetch_visits(&self, cursor: u64) {
         if let Some((slot, position)) = self.place_of(Among::Stored(None), cursor)
             && let Some(table) = self.table(slot)
         {
@@ -286,7 +286,7 @@ impl Db {
 
     /// Visits some buckets of one slot like [`Db::scan_bucket`], in `slots` or in all slots, even
     /// if they are hidden. `visit` may also set the marks of the records.
-    pub(super) fn visit_buckets(
+    pub(crate) fn visit_buckets(
         &mut self,
         slots: Option<&SlotSet>,
         cursor: u64,
@@ -301,7 +301,7 @@ impl Db {
 
     /// Moves the memory of one bucket out of sparse pages: see [`SlotTable::relocate`]. Cursors are
     /// those of [`Db::scan_bucket`].
-    pub(super) fn relocate_bucket(
+    pub(crate) fn relocate_bucket(
         &mut self,
         of: TableKind,
         cursor: u64,
@@ -346,12 +346,12 @@ impl Db {
     }
 
     /// The number of low bits of a cursor that name its slot: 0 without cluster mode.
-    pub(super) fn slot_bits(&self) -> u32 {
+    pub(crate) fn slot_bits(&self) -> u32 {
         if self.slots > 1 { SLOT_BITS } else { 0 }
     }
 
     /// Visits the next bucket of the keys that expire. Repeated calls visit all of them.
-    pub(super) fn visit_expiring(&mut self, visit: impl FnMut(&Record)) {
+    pub(crate) fn visit_expiring(&mut self, visit: impl FnMut(&Record)) {
         let counts = &self.counts.expires;
         let walk = &mut self.expiry_walk;
         if walk.left == 0 || counts.in_slot(walk.slot) == 0 || counts.is_hidden(walk.slot) {
@@ -371,13 +371,13 @@ impl Db {
     }
 
     /// Returns a random record. All records are equally likely.
-    pub(super) fn random(&self, of: TableKind, rng: &mut Rng) -> Option<&Record> {
+    pub(crate) fn random(&self, of: TableKind, rng: &mut Rng) -> Option<&Record> {
         audit::any_key(Use::Read);
         self.table(self.random_slot(of, rng)?)?.random(of, rng)
     }
 
     /// Visits up to `count` records from random places.
-    pub(super) fn sample(
+    pub(crate) fn sample(
         &self,
         of: TableKind,
         rng: &mut Rng,
@@ -410,34 +410,34 @@ impl Db {
 
     /// Like the next two, this misses in an unsharded database, so that all others pay nothing.
     #[inline]
-    pub(super) fn prefetch_table(&self, key: &Key<'_>) {
+    pub(crate) fn prefetch_table(&self, key: &Key<'_>) {
         if let Some(table) = self.table(key.slot) {
             prefetch(&raw const *table);
         }
     }
 
     #[inline]
-    pub(super) fn prefetch_bucket(&self, key: &Key<'_>) {
+    pub(crate) fn prefetch_bucket(&self, key: &Key<'_>) {
         if let Some(table) = self.table(key.slot) {
             table.prefetch_bucket(key.hash);
         }
     }
 
     #[inline]
-    pub(super) fn prefetch_record(&self, key: &Key<'_>) {
+    pub(crate) fn prefetch_record(&self, key: &Key<'_>) {
         if let Some(table) = self.table(key.slot) {
             table.prefetch_record(key.hash);
         }
     }
 
     /// Returns the figures of each slot's table.
-    pub(super) fn shapes(&self, of: TableKind) -> impl Iterator<Item = Stats> {
+    pub(crate) fn shapes(&self, of: TableKind) -> impl Iterator<Item = Stats> {
         self.tables.iter().map(move |table| table.stats(of))
     }
 
     /// Returns the size in bytes of the key tables and of the expiry tables. The records do not
     /// count. The loop skips slots without keys, because their tables are empty.
-    pub(super) fn table_bytes(&self) -> [usize; 2] {
+    pub(crate) fn table_bytes(&self) -> [usize; 2] {
         let Counts { keys, expires, .. } = &self.counts;
         // The list has two tables per slot.
         let list = self.tables.capacity() * size_of::<SlotTable>() / 2;

@@ -16,11 +16,11 @@ struct Mark {
 
 /// The state of a key before and after its database was emptied or swapped.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Replacement {
-    pub(super) existed: bool,
-    pub(super) exists: bool,
+pub(crate) struct Replacement {
+    pub(crate) existed: bool,
+    pub(crate) exists: bool,
     /// Whether the new key has expired.
-    pub(super) expired: bool,
+    pub(crate) expired: bool,
 }
 
 /// The clients that watch a key.
@@ -37,7 +37,7 @@ struct Watcher {
 /// Invariant: `marks[db][key]` has an entry for a client exactly if `watchers[client].keys`
 /// contains `(db, key)`. No inner map is empty.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(crate) struct Watched {
     marks: Vec<BTreeMap<Box<[u8]>, Marks>>,
     watchers: BTreeMap<WatcherId, Watcher>,
     /// The number of dirty watchers.
@@ -45,17 +45,17 @@ pub(super) struct Watched {
 }
 
 impl Watched {
-    pub(super) fn new(databases: usize) -> Self {
+    pub(crate) fn new(databases: usize) -> Self {
         Watched { marks: vec![BTreeMap::new(); databases], watchers: BTreeMap::new(), dirty: 0 }
     }
 
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.watchers.is_empty()
     }
 
     /// Makes a client watch a key. Does nothing if the client's transaction must fail anyway.
-    pub(super) fn watch(&mut self, client: WatcherId, db: usize, key: &[u8], expired: bool) {
+    pub(crate) fn watch(&mut self, client: WatcherId, db: usize, key: &[u8], expired: bool) {
         let watcher = self.watchers.entry(client).or_default();
         if watcher.dirty {
             return;
@@ -69,7 +69,7 @@ impl Watched {
     }
 
     /// Ends all watches of a client. Its next transaction can succeed again.
-    pub(super) fn unwatch_all(&mut self, client: WatcherId) {
+    pub(crate) fn unwatch_all(&mut self, client: WatcherId) {
         if let Some(watcher) = self.watchers.remove(&client) {
             self.dirty -= usize::from(watcher.dirty);
             self.forget_marks(client, &watcher.keys);
@@ -88,12 +88,12 @@ impl Watched {
     }
 
     /// Whether the client's transaction must fail because of a change since WATCH.
-    pub(super) fn is_dirty(&self, client: WatcherId) -> bool {
+    pub(crate) fn is_dirty(&self, client: WatcherId) -> bool {
         self.watchers.get(&client).is_some_and(|watcher| watcher.dirty)
     }
 
     /// Iterates over the watched keys of a client that had not expired at the time of WATCH.
-    pub(super) fn fresh_keys(&self, client: WatcherId) -> impl Iterator<Item = (usize, &[u8])> {
+    pub(crate) fn fresh_keys(&self, client: WatcherId) -> impl Iterator<Item = (usize, &[u8])> {
         let keys = self.watchers.get(&client).map_or(&[][..], |watcher| &watcher.keys[..]);
         keys.iter().map(|(db, key)| (*db, &**key)).filter(move |(db, key)| {
             let marks = self.marks[*db].get(*key);
@@ -101,14 +101,14 @@ impl Watched {
         })
     }
 
-    pub(super) fn count(&self, client: WatcherId) -> usize {
+    pub(crate) fn count(&self, client: WatcherId) -> usize {
         self.watchers.get(&client).map_or(0, |watcher| watcher.keys.len())
     }
 
     /// Notes that a key has changed. `exists` means that the key still exists (Redis:
     /// touchWatchedKey).
     #[inline]
-    pub(super) fn touch(&mut self, db: usize, key: &[u8], exists: bool) {
+    pub(crate) fn touch(&mut self, db: usize, key: &[u8], exists: bool) {
         if !self.watchers.is_empty() {
             self.touch_marks(db, key, exists);
         }
@@ -131,7 +131,7 @@ impl Watched {
 
     /// Notes that a database is emptied or swapped (Redis: touchAllWatchedKeysInDb). `look` returns
     /// the old and the new state of a key.
-    pub(super) fn touch_all(&mut self, db: usize, mut look: impl FnMut(&[u8]) -> Replacement) {
+    pub(crate) fn touch_all(&mut self, db: usize, mut look: impl FnMut(&[u8]) -> Replacement) {
         let mut dirty = Vec::new();
         for (key, marks) in &mut self.marks[db] {
             let key = look(key);
@@ -150,7 +150,7 @@ impl Watched {
         self.break_transactions(&dirty);
     }
 
-    pub(super) fn totals(&self) -> (usize, usize) {
+    pub(crate) fn totals(&self) -> (usize, usize) {
         (self.watchers.len() - self.dirty, self.marks.iter().map(BTreeMap::len).sum())
     }
 

@@ -23,16 +23,18 @@
 //! SWAPDB changes the number of a database. So each database also has a label: its number when the
 //! snapshot began.
 
+mod frozen;
+
 use std::sync::Arc;
 
 use base::slots::SlotSet;
 
+use self::frozen::FrozenTables;
 use super::access::Access;
-use super::db::Db;
-use super::frozen::FrozenTables;
-use super::garbage::Garbage;
-use super::slot_table::{Marked, Probe};
-use super::{Key, Keyspace, Slot};
+use super::effects::garbage::{Bin, Garbage};
+use super::tables::db::Db;
+use super::tables::slot_table::Marked;
+use super::{Keyspace, Sharding, Slot};
 use crate::data::hashtable::SCAN_BATCH;
 use crate::value::Record;
 use crate::value::frozen::{Batch, Meter, Outline};
@@ -368,22 +370,45 @@ impl Snapshot {
 
 /// Finds the database that had the number `label` when the snapshot began. Only SWAPDB changes
 /// these numbers, so a search through all databases is rarely needed.
-pub(super) fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
+fn with_label(dbs: &mut [Db], label: usize) -> Option<&mut Db> {
     match dbs.get(label)?.label() == label {
         true => dbs.get_mut(label),
         false => dbs.iter_mut().find(|db| db.label() == label),
     }
 }
 
-impl Keyspace {
+/// Begins, continues and cancels snapshots. It borrows the tables that the walk reads, and the bin
+/// that frees what frozen tables have kept.
+pub struct Snapshotter<'a> {
+    snapshot: &'a mut Snapshot,
+    dbs: &'a mut [Db],
+    bin: &'a mut Bin,
+    access: &'a Access,
+    cluster: bool,
+    sharding: Sharding,
+}
+
+impl<'a> Snapshotter<'a> {
+    #[inline]
+    pub(super) fn new(keyspace: &'a mut Keyspace) -> Self {
+        Snapshotter {
+            snapshot: &mut keyspace.snapshot,
+            dbs: &mut keyspace.dbs,
+            bin: &mut keyspace.effects.bin,
+            access: &keyspace.access,
+            cluster: keyspace.cluster,
+            sharding: keyspace.sharding,
+        }
+    }
+
     /// Begins a snapshot of the current keys. Cancels a running snapshot.
-    pub fn begin_snapshot(&mut self, recorder: Box<dyn Recorder>, accesses: Accesses) {
+    pub fn begin(&mut self, recorder: Box<dyn Recorder>, accesses: Accesses) {
         self.begin_walk(recorder, accesses, None);
     }
 
-    /// Works like [`Keyspace::begin_snapshot`] for the keys of some slots. If their tables are
+    /// Works like [`Snapshotter::begin`] for the keys of some slots. If their tables are
     /// removed as a whole, the snapshot is cancelled.
-    pub fn begin_slot_snapshot(&mut self, recorder: Box<dyn Recorder>, slots: SlotSet) {
+    pub fn begin_slots(&mut self, recorder: Box<dyn Recorder>, slots: SlotSet) {
         self.begin_walk(recorder, Accesses::None, Some(Arc::new(slots)));
     }
 
@@ -405,15 +430,15 @@ impl Keyspace {
         if self.snapshot.unfinished == Mark::COUNT - 1 {
             // Marks are reused in a cycle. A record with an old mark could count as already copied.
             // So the old walk must first give the current mark to all records.
-            self.cancel_snapshot();
+            self.cancel();
             while self.snapshot.walk.is_some() {
-                self.snapshot_step(usize::MAX);
+                self.step(usize::MAX);
             }
         }
-        let Keyspace { snapshot, dbs, access, .. } = self;
+        let Snapshotter { snapshot, dbs, .. } = self;
         snapshot.frozen.meter = recorder.meter();
         dbs.iter_mut().enumerate().for_each(|(index, db)| db.set_label(index));
-        let access_reader = AccessReader { accesses, access: access.clone() };
+        let access_reader = AccessReader { accesses, access: self.access.clone() };
         let (mark, recorder) = (snapshot.mark.next(), Some(recorder));
         if slots.is_none() {
             snapshot.mark = mark;
@@ -423,29 +448,23 @@ impl Keyspace {
     }
 
     /// Cancels the running snapshot and drops the recorder.
-    pub fn cancel_snapshot(&mut self) {
+    pub fn cancel(&mut self) {
         self.thaw_tables();
         self.snapshot.cancel();
     }
 
-    pub(super) fn cancel_slot_snapshot(&mut self) {
+    /// Cancels the running snapshot if it covers only some slots.
+    pub(super) fn cancel_slots(&mut self) {
         if self.snapshot.walk.as_ref().is_some_and(|walk| walk.slots.is_some()) {
-            self.cancel_snapshot();
+            self.cancel();
         }
-    }
-
-    /// Whether the walk over the records runs, so that the node must call
-    /// [`Keyspace::snapshot_step`]. The walk also continues after a cancel.
-    #[inline]
-    pub fn is_in_snapshot(&self) -> bool {
-        self.snapshot.is_active()
     }
 
     /// Gives the snapshot the next elements of a frozen table, or else the keys of the next few
     /// hash table buckets. Stops early after about `bytes` bytes. Frozen tables come first, because
     /// each write makes them keep more.
-    pub fn snapshot_step(&mut self, bytes: usize) -> Step {
-        let Keyspace { dbs, snapshot, .. } = self;
+    pub fn step(&mut self, bytes: usize) -> Step {
+        let Snapshotter { dbs, snapshot, .. } = self;
         let Some(walk) = &mut snapshot.walk else { return Step::Done };
         let has_room = |recorder: &dyn Recorder| match snapshot.frozen.is_empty() {
             true => recorder.room() == Room::Free,
@@ -463,17 +482,5 @@ impl Keyspace {
             snapshot.end_walk();
         }
         Step::More
-    }
-
-    /// Whether the snapshot has no room for more copies.
-    #[inline]
-    pub fn is_snapshot_full(&self) -> bool {
-        self.snapshot.is_full()
-    }
-
-    /// Whether a write to this key would make the snapshot copy the key.
-    pub fn write_needs_copy(&mut self, db: usize, key: &Key<'_>) -> bool {
-        let found = self.dbs[db].probe(key, i64::MIN, &mut self.snapshot);
-        matches!(found, Probe::Live(record) if record.needs_copy())
     }
 }

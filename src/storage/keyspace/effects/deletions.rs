@@ -2,7 +2,7 @@
 //! a slot that has moved. The log must contain these deletions at the right place. They are
 //! collected only while the log has readers.
 
-use super::Free;
+use crate::keyspace::Free;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deletion {
@@ -16,32 +16,32 @@ pub struct Deletion {
 
 /// The deletions since the last call of `take`.
 #[derive(Debug, Default)]
-pub(super) struct Deletions {
+pub(crate) struct Deletions {
     /// Whether deletions are collected.
-    pub(super) noted: bool,
+    pub(crate) noted: bool,
     list: Vec<Deletion>,
 }
 
 impl Deletions {
     #[inline]
-    pub(super) fn key(&mut self, db: usize, key: &[u8], free: Free) {
+    pub(crate) fn key(&mut self, db: usize, key: &[u8], free: Free) {
         if self.noted {
             self.list.push(Deletion { db, key: key.into(), fields: Vec::new(), free });
         }
     }
 
-    pub(super) fn fields(&mut self, db: usize, key: &[u8], fields: Vec<Box<[u8]>>) {
+    pub(crate) fn fields(&mut self, db: usize, key: &[u8], fields: Vec<Box<[u8]>>) {
         if self.noted && !fields.is_empty() {
             self.list.push(Deletion { db, key: key.into(), fields, free: Free::Now });
         }
     }
 
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.list.is_empty()
     }
 
-    pub(super) fn take(&mut self) -> Vec<Deletion> {
+    pub(crate) fn take(&mut self) -> Vec<Deletion> {
         std::mem::take(&mut self.list)
     }
 }

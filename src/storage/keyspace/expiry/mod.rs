@@ -1,11 +1,20 @@
 //! The active expiry removes expired keys that no command looks up. It works in short slices, so
 //! the loop is not blocked when many keys expire at once. The core calls it in its cron and once
 //! per turn. The caller passes the clock for time limits.
+//!
+//! Other things expire, too: the fields of hashes (`fields.rs`), the keys that clients write on a
+//! replica (`local.rs`), and the idempotent IDs of streams (`streams.rs`). The last two are
+//! scheduled in an `ExpiryIndex` (`index.rs`).
+
+pub(super) mod fields;
+mod index;
+pub(super) mod local;
+pub(super) mod streams;
 
 use base::io::budget::{Share, Slice};
 use base::limits::EXPIRE_SLICE_US;
 
-use super::db::Db;
+use super::tables::db::Db;
 use super::{ExpireMode, Keyspace};
 
 /// The number of sampled keys in one round with active-expire-effort 1 (Redis:

@@ -11,7 +11,7 @@ const HIDDEN: u32 = 1 << 31;
 /// without visiting all slots. Each insertion updates two counters. Blocks and the total leave out
 /// hidden slots, so scans, random choices and expiry never meet their entries.
 #[derive(Debug, Default)]
-pub(super) struct SlotCounts {
+pub(crate) struct SlotCounts {
     total: usize,
     hidden_total: usize,
     /// Empty if there is only one slot.
@@ -25,7 +25,7 @@ fn visible(count: u32) -> u32 {
 }
 
 impl SlotCounts {
-    pub(super) fn new(slots: usize) -> Self {
+    pub(crate) fn new(slots: usize) -> Self {
         let slots = if slots > 1 { slots } else { 0 };
         SlotCounts {
             total: 0,
@@ -36,24 +36,24 @@ impl SlotCounts {
     }
 
     #[inline]
-    pub(super) fn total(&self) -> usize {
+    pub(crate) fn total(&self) -> usize {
         self.total
     }
 
-    pub(super) fn hidden_total(&self) -> usize {
+    pub(crate) fn hidden_total(&self) -> usize {
         self.hidden_total
     }
 
     /// The entries of a slot, even if it is hidden.
-    pub(super) fn in_slot(&self, slot: Slot) -> usize {
+    pub(crate) fn in_slot(&self, slot: Slot) -> usize {
         self.per_slot.get(slot.index()).map_or(self.total, |&count| (count & !HIDDEN) as usize)
     }
 
-    pub(super) fn is_hidden(&self, slot: Slot) -> bool {
+    pub(crate) fn is_hidden(&self, slot: Slot) -> bool {
         self.per_slot.get(slot.index()).is_some_and(|&count| count >= HIDDEN)
     }
 
-    pub(super) fn set_hidden(&mut self, slot: Slot, is_hidden: bool) {
+    pub(crate) fn set_hidden(&mut self, slot: Slot, is_hidden: bool) {
         if is_hidden != self.is_hidden(slot) && !self.per_slot.is_empty() {
             let count = self.in_slot(slot) as i32;
             self.add(slot, -count);
@@ -63,12 +63,12 @@ impl SlotCounts {
     }
 
     #[inline]
-    pub(super) fn increment(&mut self, slot: Slot) {
+    pub(crate) fn increment(&mut self, slot: Slot) {
         self.add(slot, 1);
     }
 
     #[inline]
-    pub(super) fn decrement(&mut self, slot: Slot) {
+    pub(crate) fn decrement(&mut self, slot: Slot) {
         self.add(slot, -1);
     }
 
@@ -87,7 +87,7 @@ impl SlotCounts {
     }
 
     /// Removes the entries of a slot from the counts.
-    pub(super) fn clear_slot(&mut self, slot: Slot) {
+    pub(crate) fn clear_slot(&mut self, slot: Slot) {
         match self.per_slot.is_empty() {
             true => self.total = 0,
             false => self.add(slot, -(self.in_slot(slot) as i32)),
@@ -96,7 +96,7 @@ impl SlotCounts {
 
     /// Returns the slot of entry number `n`. Entries are numbered slot by slot. `n` must be less
     /// than `total()`.
-    pub(super) fn slot_of_nth(&self, n: usize) -> Slot {
+    pub(crate) fn slot_of_nth(&self, n: usize) -> Slot {
         let mut left = n;
         let mut skip = |count: u32| {
             let over = left >= count as usize;
@@ -110,7 +110,7 @@ impl SlotCounts {
     }
 
     /// Works like [`SlotCounts::next_used`], but also returns hidden slots.
-    pub(super) fn next_stored(&self, from: Slot) -> Option<Slot> {
+    pub(crate) fn next_stored(&self, from: Slot) -> Option<Slot> {
         if self.hidden_total == 0 {
             return self.next_used(from);
         }
@@ -118,7 +118,7 @@ impl SlotCounts {
     }
 
     /// Returns the first visible slot with entries, starting at `from`.
-    pub(super) fn next_used(&self, from: Slot) -> Option<Slot> {
+    pub(crate) fn next_used(&self, from: Slot) -> Option<Slot> {
         if self.per_slot.is_empty() {
             return (from == Slot(0) && self.total > 0).then_some(from);
         }
@@ -135,7 +135,7 @@ impl SlotCounts {
         None
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         size_of_val(&*self.per_slot) + size_of_val(&*self.per_block)
     }
 }

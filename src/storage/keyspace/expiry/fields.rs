@@ -5,20 +5,20 @@
 
 use base::limits::FIELDS_EXPIRED_PER_STEP;
 
-use super::events::EventClass;
-use super::journal::Cause;
-use super::slot_table::Probe;
-use super::{ExpireMode, Key, Keyspace, Slot};
 use crate::data::deadlines::Deadlines;
+use crate::keyspace::effects::events::EventClass;
+use crate::keyspace::effects::journal::Cause;
+use crate::keyspace::tables::slot_table::Probe;
+use crate::keyspace::{ExpireMode, Key, Keyspace, Slot};
 use crate::value::{Record, ValueRef};
 
 /// The hashes with fields that expire. A hint is the slot of a key, and the low bits of its hash.
 ///
 /// Invariant: each hash of the database is listed with its `Hash::listed_at`.
-pub(super) type ExpiringHashes = Deadlines<(Slot, u32)>;
+pub(crate) type ExpiringHashes = Deadlines<(Slot, u32)>;
 
 /// Returns the earliest field expiry of a record.
-pub(super) fn next_expiry(record: &Record) -> Option<i64> {
+pub(crate) fn next_expiry(record: &Record) -> Option<i64> {
     match record.value() {
         ValueRef::Hash(hash) => hash.next_expiry(),
         _ => None,
@@ -101,14 +101,14 @@ impl Keyspace {
     }
 
     /// Must be called after fields of a hash, or their expiries, were changed through a reference.
-    pub(super) fn note_fields(&mut self, db: usize, key: &Key<'_>) {
+    pub(in crate::keyspace) fn note_fields(&mut self, db: usize, key: &Key<'_>) {
         if let Some(mut record) = self.lookup_again(db, key) {
             record.update_lists();
         }
     }
 
     /// Removes some expired fields of a hash. If no field is left, also removes the key.
-    pub(super) fn expire_fields(&mut self, db: usize, key: &Key<'_>) {
+    pub(in crate::keyspace) fn expire_fields(&mut self, db: usize, key: &Key<'_>) {
         let now_ms = self.now_ms;
         let Keyspace { dbs, effects, snapshot, .. } = self;
         let mut record = match dbs[db].probe(key, now_ms, snapshot) {
@@ -132,7 +132,11 @@ impl Keyspace {
 
     /// Removes expired fields in a database until none is left or the time is up. Returns true if
     /// the time was up first.
-    pub(super) fn expire_fields_in_db(&mut self, db: usize, time_is_up: impl Fn() -> bool) -> bool {
+    pub(in crate::keyspace) fn expire_fields_in_db(
+        &mut self,
+        db: usize,
+        time_is_up: impl Fn() -> bool,
+    ) -> bool {
         let mut passed = 0;
         while let Some(due) = self.dbs[db].field_expiries().get(passed)
             && due.at_ms < self.now_ms

@@ -7,15 +7,15 @@ use std::collections::BTreeSet;
 use base::io::budget::Slice;
 use base::limits::EXPIRE_SLICE_US;
 
-use super::Keyspace;
-use super::expiry_index::ExpiryIndex;
-use super::field_expiry::next_expiry;
+use super::fields::next_expiry;
+use super::index::ExpiryIndex;
+use crate::keyspace::Keyspace;
 
 /// The keys that clients have written on a writable replica.
 #[derive(Debug, Default)]
-pub(super) struct LocalKeys {
+pub(crate) struct LocalKeys {
     /// Whether changes come from a client of a writable replica.
-    pub(super) is_recording: bool,
+    pub(crate) is_recording: bool,
     /// The changed keys that are not scheduled yet, with their databases.
     written: BTreeSet<(usize, Box<[u8]>)>,
     /// The keys with an expiry, for each database. The list is empty until the first key.
@@ -25,7 +25,7 @@ pub(super) struct LocalKeys {
 impl LocalKeys {
     /// Records a key that a command has changed.
     #[inline]
-    pub(super) fn note(&mut self, db: usize, key: &[u8]) {
+    pub(crate) fn note(&mut self, db: usize, key: &[u8]) {
         if self.is_recording {
             self.record(db, key);
         }
@@ -37,7 +37,7 @@ impl LocalKeys {
     }
 
     /// Forgets the keys of a database that was emptied.
-    pub(super) fn clear(&mut self, db: usize) {
+    pub(crate) fn clear(&mut self, db: usize) {
         if let Some(index) = self.scheduled.get_mut(db) {
             *index = ExpiryIndex::default();
         }
@@ -45,7 +45,7 @@ impl LocalKeys {
 
     /// Moves the keys of two databases that have swapped their contents. All written keys must be
     /// scheduled.
-    pub(super) fn swap(&mut self, a: usize, b: usize) {
+    pub(crate) fn swap(&mut self, a: usize, b: usize) {
         debug_assert!(self.written.is_empty());
         if !self.scheduled.is_empty() {
             self.scheduled.swap(a, b);
@@ -60,7 +60,7 @@ impl Keyspace {
         !(self.effects.local.written.is_empty() && self.effects.local.scheduled.is_empty())
     }
 
-    pub(super) fn has_due_local_keys(&self) -> bool {
+    pub(in crate::keyspace) fn has_due_local_keys(&self) -> bool {
         let mut scheduled = self.effects.local.scheduled.iter();
         !self.snapshot.is_full() && scheduled.any(|keys| keys.next_due(None, self.now_ms).is_some())
     }

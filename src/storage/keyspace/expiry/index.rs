@@ -7,7 +7,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 ///
 /// Invariant: both collections contain the same keys with the same times.
 #[derive(Debug, Default)]
-pub(super) struct ExpiryIndex {
+pub(crate) struct ExpiryIndex {
     by_key: BTreeMap<Box<[u8]>, i64>,
     order: BTreeSet<Entry>,
 }
@@ -16,16 +16,16 @@ type Entry = (i64, Box<[u8]>);
 
 impl ExpiryIndex {
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.by_key.is_empty()
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.by_key.len()
     }
 
     /// Adds a key, or changes its time.
-    pub(super) fn set(&mut self, key: &[u8], at_ms: i64) {
+    pub(crate) fn set(&mut self, key: &[u8], at_ms: i64) {
         if self.by_key.get(key) != Some(&at_ms) {
             self.forget(key);
             self.by_key.insert(key.into(), at_ms);
@@ -34,14 +34,14 @@ impl ExpiryIndex {
     }
 
     /// Removes the entry of a key, if it has one.
-    pub(super) fn forget(&mut self, key: &[u8]) {
+    pub(crate) fn forget(&mut self, key: &[u8]) {
         if let Some((key, at_ms)) = self.by_key.remove_entry(key) {
             self.order.remove(&(at_ms, key));
         }
     }
 
     /// Returns the first entry after `passed`, if its time is over.
-    pub(super) fn next_due(&self, passed: Option<&Entry>, now_ms: i64) -> Option<&Entry> {
+    pub(crate) fn next_due(&self, passed: Option<&Entry>, now_ms: i64) -> Option<&Entry> {
         let start = passed.map_or(Unbounded, Excluded);
         let next = self.order.range::<Entry, _>((start, Unbounded)).next();
         next.filter(|(at_ms, _)| *at_ms < now_ms)

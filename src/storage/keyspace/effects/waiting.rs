@@ -118,7 +118,7 @@ struct Waiter {
 /// Invariant: a queue has an entry with a client's ticket exactly if the client's `keys` contain
 /// the key of the queue. No queue is empty.
 #[derive(Debug)]
-pub(super) struct Waiting {
+pub(crate) struct Waiting {
     /// The index is the database.
     queues: Vec<Map<Queue>>,
     /// The entries of all queues. Most queues have one entry, so a tree for each would waste
@@ -136,7 +136,7 @@ pub(super) struct Waiting {
 }
 
 impl Waiting {
-    pub(super) fn new(databases: usize) -> Self {
+    pub(crate) fn new(databases: usize) -> Self {
         Waiting {
             queues: (0..databases).map(|_| Map::default()).collect(),
             places: BTreeMap::new(),
@@ -150,12 +150,12 @@ impl Waiting {
     }
 
     #[inline]
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiters.is_empty()
     }
 
     /// Makes a client wait for some keys, behind all clients that already wait for them.
-    pub(super) fn wait<'k>(
+    pub(crate) fn wait<'k>(
         &mut self,
         client: WaiterId,
         db: usize,
@@ -188,7 +188,7 @@ impl Waiting {
     }
 
     /// Removes a client from all its queues.
-    pub(super) fn stop(&mut self, client: WaiterId) {
+    pub(crate) fn stop(&mut self, client: WaiterId) {
         let Some(Waiter { ticket, wait_for, db, keys }) = self.waiters.remove(&client) else {
             return;
         };
@@ -209,7 +209,7 @@ impl Waiting {
 
     /// Notes that a key of type `kind` was created or extended (Redis: signalKeyAsReady).
     #[inline]
-    pub(super) fn key_is(&mut self, db: usize, key: &[u8], kind: Type) {
+    pub(crate) fn key_is(&mut self, db: usize, key: &[u8], kind: Type) {
         if !self.is_empty() {
             self.note(db, key, kind, false);
         }
@@ -217,7 +217,7 @@ impl Waiting {
 
     /// Notes that a key of type `kind` was removed (Redis: signalDeletedKeyAsReady).
     #[inline]
-    pub(super) fn key_was(&mut self, db: usize, key: &[u8], kind: Type) {
+    pub(crate) fn key_was(&mut self, db: usize, key: &[u8], kind: Type) {
         if self.group_queues > 0 {
             self.note(db, key, kind, true);
         }
@@ -255,7 +255,7 @@ impl Waiting {
 
     /// Must be called before a whole database is emptied or swapped. `look` returns the old and the
     /// new type of a key.
-    pub(super) fn replaced(
+    pub(crate) fn replaced(
         &mut self,
         db: usize,
         mut look: impl FnMut(&[u8]) -> (Option<Type>, Option<Type>),
@@ -285,12 +285,12 @@ impl Waiting {
     }
 
     #[inline]
-    pub(super) fn has_ready(&self) -> bool {
+    pub(crate) fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
     /// Takes the key that became ready first. From now on it can become ready again.
-    pub(super) fn take_ready(&mut self) -> Option<(ReadyKey, Serving)> {
+    pub(crate) fn take_ready(&mut self) -> Option<(ReadyKey, Serving)> {
         let ready = self.ready.pop_front()?;
         self.ready.shrink_to(fitted_capacity(self.ready.len(), self.ready.capacity()));
         if let Some(queue) = self.queues[ready.db].get_mut(&ready.key) {
@@ -300,7 +300,7 @@ impl Waiting {
     }
 
     /// Returns the next client to serve. `now` is the current type of the key.
-    pub(super) fn next(
+    pub(crate) fn next(
         &self,
         ready: &ReadyKey,
         serving: &mut Serving,
@@ -321,11 +321,11 @@ impl Waiting {
 
     /// Returns the number of keys with waiting clients, and how many of these keys have a
     /// `WaitFor::Group` entry.
-    pub(super) fn keys(&self) -> (usize, usize) {
+    pub(crate) fn keys(&self) -> (usize, usize) {
         (self.queues.iter().map(Map::len).sum(), self.group_queues)
     }
 
-    pub(super) fn first_key(&self, client: WaiterId) -> Option<&[u8]> {
+    pub(crate) fn first_key(&self, client: WaiterId) -> Option<&[u8]> {
         Some(self.waiters.get(&client)?.keys.first()?)
     }
 }

@@ -102,27 +102,27 @@ fn with_length(text: &[u8]) -> Vec<u8> {
 
 /// The events, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Events {
-    pub(super) enabled: EventClass,
-    pub(super) queue: Vec<Event>,
+pub(crate) struct Events {
+    pub(crate) enabled: EventClass,
+    pub(crate) queue: Vec<Event>,
 }
 
 impl Events {
     #[inline]
-    pub(super) fn notify(&mut self, class: EventClass, name: &'static str, db: usize, key: &[u8]) {
+    pub(crate) fn notify(&mut self, class: EventClass, name: &'static str, db: usize, key: &[u8]) {
         if self.enabled.intersects(class) {
             self.queue.push(Event { name, db, key: key.into(), fields: Vec::new() });
         }
     }
 
     #[inline]
-    pub(super) fn reports_fields(&self) -> bool {
+    pub(crate) fn reports_fields(&self) -> bool {
         self.enabled.contains(EventClass::HASH)
             && self.enabled.intersects(EventClass::FIELD_CHANNELS)
     }
 
     #[inline]
-    pub(super) fn notify_fields<'f>(
+    pub(crate) fn notify_fields<'f>(
         &mut self,
         name: &'static str,
         db: usize,

@@ -1,15 +1,26 @@
 //! The side effects of changed keys: statistics, events, broken watches, client-side caches,
 //! waiting clients, and memory to free. The keyspace adds them. The core takes them after each
 //! command.
+//!
+//! Each kind of effect has its own type and file. `audit.rs` checks in debug builds that a command
+//! uses only the keys that it declares, and reports its changes.
 
+pub mod audit;
+pub mod deletions;
+pub mod events;
+pub(super) mod garbage;
+pub mod journal;
+pub mod waiting;
+pub mod watched;
+
+use self::deletions::Deletions;
+use self::events::{EventClass, Events};
+use self::garbage::{Bin, Free};
+use self::journal::{Cause, Journal};
+use self::waiting::Waiting;
+use self::watched::Watched;
 use super::Key;
-use super::deletions::Deletions;
-use super::events::{EventClass, Events};
-use super::garbage::{Bin, Free};
-use super::journal::{Cause, Journal};
-use super::local_expiry::LocalKeys;
-use super::waiting::Waiting;
-use super::watched::Watched;
+use super::expiry::local::LocalKeys;
 use crate::value::{Record, Type};
 
 /// Counters of INFO that the keyspace keeps.

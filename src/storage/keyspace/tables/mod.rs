@@ -1,0 +1,8 @@
+//! The hash tables that hold the records. They read no clock and have no side effects.
+//!
+//! A database (`db.rs`) has one table per slot (`slot_table.rs`), and counts the keys of each slot
+//! (`slot_counts.rs`).
+
+pub(super) mod db;
+mod slot_counts;
+pub(super) mod slot_table;
