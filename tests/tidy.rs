@@ -13,7 +13,7 @@ const IMPL_FILES_MAX: usize = 9;
 /// The types that have had more files since before that limit. Their numbers may only fall.
 const IMPL_FILES_OF_OLD_TYPES: &[(&str, usize)] = &[
     ("node/core Core", 16),
-    ("server/event_loop EventLoop", 19),
+    ("server/event_loop EventLoop", 11),
     ("node/replication Replication", 13),
 ];
 

@@ -2,9 +2,9 @@
 
 use std::io::{self, ErrorKind};
 
-use base::alloc::fitted_capacity;
+use base::io::budget::Slice;
 use base::io::net::{Address, Established, Token};
-use base::io::tuning::{SocketBytes, socket_bytes};
+use base::limits::TLS_HANDSHAKE_SLICE_US;
 use node::clients::client::{Blocked, ClientFlags};
 use node::clients::preauth::PreAuth;
 use node::clients::{Client, ClientId};
@@ -16,8 +16,6 @@ use super::connection::Connection;
 
 /// The memory of a client without its buffers: its state, its addresses and its entries in maps.
 const CLIENT_BYTES: usize = size_of::<Client>() + 384;
-/// The memory of one token in the tables of connections and clients, and in the lists of tokens.
-const SLOT_BYTES: usize = size_of::<Connection>() + 64;
 
 const MAX_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 const MAX_CONNECTIONS: &[u8] = b"-ERR max number of clients + cluster connections reached\r\n";
@@ -56,9 +54,33 @@ impl EventLoop {
             let is_tls = accepted.as_ref().is_ok_and(|new| new.is_on_tls_port);
             *(if is_tls { &mut tls_left } else { &mut plain_left }) -= 1;
             match accepted.and_then(|new| new.establish(is_tls.then_some(tls))) {
-                Ok(new) if is_tls => self.begin_tls(core, new),
+                Ok(new) if is_tls => match self.handshakes.begin(core, &self.registry, new) {
+                    Ok(()) => self.limit_preauth(core),
+                    Err(error) => {
+                        log::warn!("Error registering the socket of a new client: {error}")
+                    }
+                },
                 Ok(new) => self.admit_peer(core, new),
                 Err(error) => log::warn!("Accepting client connection: {error}"),
+            }
+        }
+    }
+
+    /// Continues TLS handshakes for a limited time, because their signatures take long.
+    pub(super) fn serve_handshakes(&mut self, core: &mut Core) {
+        if !self.handshakes.has_work() {
+            return;
+        }
+
+        let slice = Slice::begin(TLS_HANDSHAKE_SLICE_US);
+        while let Some(slot) = self.handshakes.pop_ready() {
+            match self.handshakes.advance(core, slot) {
+                Ok(Some(new)) => self.admit_peer(core, new),
+                Ok(None) => self.limit_preauth(core),
+                Err(error) => log::debug!("Error accepting a client connection: {error}"),
+            }
+            if slice.is_over() {
+                return;
             }
         }
     }
@@ -73,6 +95,19 @@ impl EventLoop {
         first.map(|connection| self.close_preauth(core, connection)).is_some()
     }
 
+    /// Closes held clients that have probably given up. Returns whether there were any.
+    pub(super) fn close_gone_clients(&mut self, core: &mut Core) -> bool {
+        let is_closed =
+            |token| self.connections.get(token).is_some_and(|it| it.socket.is_peer_closed());
+        let gone =
+            core.durability.take_gone_clients(&core.clients, &core.aof, core.now.ms(), is_closed);
+
+        for &token in &gone {
+            self.close(core, token);
+        }
+        !gone.is_empty()
+    }
+
     /// Closes connections without a login until they are within their budget.
     pub(super) fn limit_preauth(&mut self, core: &mut Core) {
         let maxmemory_bytes = core.memory.limits().maxmemory_bytes;
@@ -80,7 +115,7 @@ impl EventLoop {
             core.stats.evicted_clients += 1;
             self.close_preauth(core, preauth);
         }
-        let slots_bytes = self.connections.capacity() * SLOT_BYTES + self.handshakes.table_bytes();
+        let slots_bytes = self.connections.table_bytes() + self.handshakes.table_bytes();
         core.clients.preauth_mut().set_table_bytes(slots_bytes);
     }
 
@@ -88,7 +123,7 @@ impl EventLoop {
         log::debug!("Closing a connection that has not logged in, to make room for others");
         match preauth {
             PreAuth::Client(token) => self.close(core, token),
-            PreAuth::Handshake(slot) => drop(self.end_handshake(core, slot)),
+            PreAuth::Handshake(slot) => drop(self.handshakes.end(core, slot)),
             PreAuth::Link(id) => self.bus.iter_mut().for_each(|bus| bus.lose(id, core)),
         }
     }
@@ -117,37 +152,10 @@ impl EventLoop {
 
     /// After a peak of clients, frees the tables behind the highest token in use.
     pub(super) fn shrink_tables(&mut self, core: &mut Core) {
-        let capacity = self.connections.capacity();
-        if fitted_capacity(self.connections.len(), capacity) < capacity {
-            self.connections.shrink_to_fit();
+        if self.connections.shrink_table() {
             core.clients.shrink_table();
             self.limit_preauth(core);
         }
-    }
-
-    /// Frees all buffers of clients that hold neither input nor output.
-    pub(super) fn free_empty_buffers(&mut self, core: &mut Core) {
-        for (token, connection) in &mut self.connections {
-            let Some(client) = core.clients.get_mut(token) else { continue };
-            if client.reply.output.pending() == 0 {
-                client.reply.output.clear();
-            }
-            if connection.query.is_empty() {
-                connection.query.shrink_to(0);
-                connection.report_input(client);
-            }
-        }
-    }
-
-    /// Measures the kernel's memory for the socket of a client. Returns its unread output in bytes.
-    pub(super) fn measure_socket(&mut self, core: &mut Core, token: usize) -> usize {
-        let Some(connection) = self.connections.get(token) else { return 0 };
-        let Some(client) = core.clients.get_mut(token) else { return 0 };
-        let SocketBytes { input, output } =
-            connection.socket.stream().system().map(socket_bytes).unwrap_or_default();
-        let before = std::mem::replace(&mut client.socket_bytes, input + output);
-        core.memory.on_socket_measured(before, input + output);
-        output
     }
 
     /// Counts a write to a socket whose memory is limited. If the socket has no `room` and its
@@ -165,8 +173,9 @@ impl EventLoop {
         if room > 0 {
             throttle.loosen(socket)?;
         }
-        let throttles =
-            throttle.note_write(socket, sent) && self.measure_socket(core, token) > 0 && room == 0;
+        let throttles = throttle.note_write(socket, sent)
+            && self.connections.measure_socket(core, token) > 0
+            && room == 0;
         if let Some(client) = core.clients.get_mut(token) {
             client.is_throttled = throttles;
         }
@@ -174,13 +183,13 @@ impl EventLoop {
             let connection = &mut self.connections[token];
             connection.throttle.tighten(&connection.socket)?;
             connection.socket.await_writable(&self.registry, Token(token))?;
-            self.note_kernel_growth(core);
+            self.process.note_kernel_growth(core, &self.cron);
         }
         Ok(())
     }
 
     /// Accepts a connection, or replies with the reason for refusing it.
-    pub(super) fn admit_peer(&mut self, core: &mut Core, new: Established) {
+    fn admit_peer(&mut self, core: &mut Core, new: Established) {
         let others =
             self.handshakes.len() + core.memory.draining_sockets() + core.cluster_connections();
         let connections = core.clients.len() + core.forwarding.links() + others;
@@ -199,7 +208,7 @@ impl EventLoop {
             Address::Tcp(at) if core.ports.is_standalone(at) => ClientFlags::STANDALONE,
             _ => ClientFlags::empty(),
         };
-        if let Some(token) = self.add_connection(core, new) {
+        if let Some(token) = self.connections.add(core, &self.registry, new) {
             if let Some(client) = core.clients.get_mut(token) {
                 client.flags |= port;
                 if port == ClientFlags::STANDALONE {
@@ -207,42 +216,8 @@ impl EventLoop {
                 }
             }
             self.charge_preauth(core, token);
-            self.note_kernel_growth(core);
+            self.process.note_kernel_growth(core, &self.cron);
         }
-    }
-
-    /// Adds a client for a connection. Returns its token, or `None` if the socket cannot be
-    /// registered.
-    pub(super) fn add_connection(&mut self, core: &mut Core, new: Established) -> Option<usize> {
-        let Established { mut socket, peer, local } = new;
-        let token = self.connections.vacant_key();
-        if let Err(error) = socket.register(&self.registry, Token(token)) {
-            log::warn!("Error registering fd event for the new client: {error}");
-            return None;
-        }
-        // Both tables get the same operations, so a client and its connection have the same token.
-        assert_eq!(core.clients.add(core.now.ms()), token);
-        if let Some(mut client) = core.clients.take(token) {
-            client.fd = socket.stream().descriptor();
-            client.peer = peer.to_string().into();
-            client.local = local.to_string().into();
-            client.flags.set(ClientFlags::UNIX_SOCKET, socket.tcp().is_none());
-            client.flags.set(ClientFlags::TLS, socket.tls().is_some());
-            client.flags.set(ClientFlags::LOOPBACK, peer.is_loopback());
-            client.reset_user(&core.acl);
-            if let (Some(tls), Some(field)) = (socket.tls(), core.config.tls_name_field()) {
-                core.log_in_certified(&mut client, &field.read(tls.session()));
-            }
-            log::debug!("Accepted {}", client.peer);
-            core.clients.put_back(client);
-        }
-        // A TLS handshake may have received the first requests, too.
-        let has_input = socket.is_readable();
-        self.connections.insert(Connection::new(socket));
-        if has_input {
-            self.enqueue(token);
-        }
-        Some(token)
     }
 
     /// Closes a connection at once. Its unsent replies are lost. The client of a running script is
@@ -256,7 +231,7 @@ impl EventLoop {
             client.flags |= ClientFlags::CLOSE_ASAP;
             return;
         }
-        let connection = self.connections.try_remove(token);
+        let connection = self.connections.remove(token);
         let client = core.clients.remove(token, &mut core.keyspace);
         if let Some(connection) = connection {
             close_socket(core, connection, client.as_deref());

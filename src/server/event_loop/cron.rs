@@ -5,20 +5,17 @@ use std::time::{Duration, Instant};
 
 use base::alloc;
 use base::io::clock::{self, CycleClock};
-use base::limits::{FREE_PAGES_KEPT_MS, QUERY_SHRINK_BYTES};
+use base::limits::FREE_PAGES_KEPT_MS;
 use node::clients::Client;
 use node::clients::client::Blocked;
-use node::clients::limits::Fit;
 use node::config::Apply;
 use node::core::Core;
 use node::dispatch::blocked;
-use node::memory::Pressure;
 use node::observe::rates::BufferPeak;
 use node::replication::Replication;
 
-use super::EventLoop;
 use super::connection::Connection;
-use crate::process::Process;
+use super::{EventLoop, aof, durability, primary_link};
 
 /// The schedule of the cron.
 #[derive(Debug)]
@@ -32,8 +29,6 @@ pub struct Cron {
     /// Whether the last run was inside a busy script, and has skipped the jobs that need the data.
     has_skipped: bool,
     pub(super) runs: u64,
-    /// `commands_processed` at the last sample of the system.
-    sampled_at: u64,
 }
 
 /// Interval of the cluster's cron.
@@ -52,7 +47,6 @@ impl Cron {
             next_cluster: clock::instant(),
             has_skipped: false,
             runs: 0,
-            sampled_at: 0,
         };
         cron.set_hz(core);
         cron
@@ -117,15 +111,15 @@ impl EventLoop {
     /// The jobs for sockets and figures.
     fn sockets_cron(&mut self, core: &mut Core) {
         self.cron.set_hz(core);
-        self.process.iter().for_each(|it| _ = it.apply(Apply::Watchdog, &core.config));
+        self.process.apply(Apply::Watchdog, &core.config);
         self.listeners.retry();
         core.memory.update_peak(core.now.unix_s());
         if self.cron.every(Duration::from_millis(100)) {
-            self.sample_system_if_used(core);
+            self.process.sample_system_if_used(core, &self.cron);
             core.poll_hot_keys();
             core.watch_troubles();
             core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
-            self.process.iter().for_each(Process::keep_spare_descriptor);
+            self.process.keep_spare_descriptor();
         }
         if self.cron.every(Duration::from_millis(FREE_PAGES_KEPT_MS as u64))
             && let Some(blocks) = alloc::take_freed()
@@ -133,7 +127,7 @@ impl EventLoop {
             core.reclaimer.drop_later(blocks);
         }
         if self.cron.every(Duration::from_secs(1)) {
-            self.time_out_handshakes(core);
+            self.handshakes.time_out(core);
             core.clients.preauth_mut().age_peaks();
             core.memory.poll_draining_sockets();
             core.forget_lost_slots();
@@ -161,11 +155,14 @@ impl EventLoop {
         self.snapshot_cron(core);
         if self.cron.every(Duration::from_secs(1)) {
             self.shrink_tables(core);
-            self.durability_cron(core);
+            if core.aof.error().is_some() {
+                self.close_gone_clients(core);
+            }
+            durability::cron(core);
             self.replicate(core, Replication::sessions_cron);
         }
-        self.aof_cron(core);
-        self.resume_primary_link(core);
+        aof::cron(core, &self.waker, &self.cron);
+        primary_link::resume(core, &mut self.connections);
         if self.cron.every(Duration::from_secs(1)) {
             core.memory.plan_defrag(&core.config, &core.stats.system.allocator);
             self.primary_link_cron(core);
@@ -174,19 +171,6 @@ impl EventLoop {
         self.replicate(core, Replication::redial_cron);
         if self.cron.every(Duration::from_secs(5)) {
             core.log_verbose_summary();
-        }
-    }
-
-    /// Samples figures of the operating system: every second, and more often while commands run. An
-    /// idle node takes fewer samples, because they are most of the work of its cron.
-    fn sample_system_if_used(&mut self, core: &mut Core) {
-        let commands = core.stats.commands_processed;
-        // While memory is full, every run takes a sample, so that writes resume as soon as
-        // possible. Refused writes do not increase `commands_processed`.
-        let is_full = core.memory.limits().pressure == Pressure::Full;
-        if is_full || commands != self.cron.sampled_at || self.cron.every(Duration::from_secs(1)) {
-            self.cron.sampled_at = commands;
-            self.sample_system(core);
         }
     }
 
@@ -220,34 +204,16 @@ impl EventLoop {
             }
             blocked::redirect_if_moved(core, self.table, id);
             note_buffers(core, token);
-            self.fit_buffers(core, token);
+            self.connections.fit_buffers(core, token);
             core.check_output_limits(token);
             core.clients.recount(&core.config, token);
             if core.clients.get(token).is_some_and(|client| client.socket_bytes > 0) {
-                self.measure_socket(core, token);
+                self.connections.measure_socket(core, token);
             }
             self.charge_preauth(core, token);
         }
         core.clients.end_visits(&visited);
         self.run_tasks(core);
-    }
-
-    fn fit_buffers(&mut self, core: &mut Core, token: usize) {
-        let now_ms = core.now.ms();
-        let debug = core.debug;
-        let Some(client) = core.clients.get_mut(token) else { return };
-        if let Some(connection) = self.connections.get_mut(token) {
-            fit_query_buffer(client, connection, now_ms);
-        }
-        if !debug.reply_resizing {
-            return;
-        }
-        let stats = &mut core.stats;
-        match client.fit_reply_buffer(now_ms, debug.reply_peak_reset_ms) {
-            Fit::Shrunk => stats.reply_buffer_shrinks += 1,
-            Fit::Grown => stats.reply_buffer_expands += 1,
-            Fit::Kept => {}
-        }
     }
 }
 
@@ -263,19 +229,4 @@ fn note_buffers(core: &mut Core, token: usize) {
     let input_bytes = query.used + query.free + query.args;
     let buffers = BufferPeak { input_bytes, output_bytes: reply.output.heap_bytes() };
     core.stats.note_buffers(buffers, core.now.seconds());
-}
-
-/// Frees the query buffer of an idle client, and shrinks a large one to its recent maximum (Redis:
-/// clientsCronResizeQueryBuffer).
-fn fit_query_buffer(client: &mut Client, connection: &mut Connection, now_ms: u64) {
-    let buffer = &mut connection.query;
-    let (used, capacity) = (buffer.len(), buffer.capacity());
-    let wanted = client.query.peak.max(used);
-    if client.is_idle(now_ms) {
-        buffer.shrink_to(used);
-    } else if capacity > QUERY_SHRINK_BYTES && wanted < capacity / 2 {
-        buffer.shrink_to(wanted);
-    }
-    client.query.peak = used;
-    connection.report_input(client);
 }

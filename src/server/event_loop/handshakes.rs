@@ -2,17 +2,16 @@
 //! of handshakes and the time of each handshake are limited.
 
 use std::collections::VecDeque;
+use std::io;
 
-use base::io::budget::Slice;
-use base::io::net::{Established, Source};
-use base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKE_SLICE_US, TLS_HANDSHAKES_MAX};
+use base::io::net::{Established, Registry, Source};
+use base::limits::{TLS_HANDSHAKE_MS, TLS_HANDSHAKES_MAX};
 use node::clients::preauth::{PreAuth, Rank};
 use node::core::Core;
 use slab::Slab;
 
-use super::EventLoop;
-
-/// The handshakes that are not complete.
+/// The handshakes that are not complete. Their memory counts toward the budget of unauthenticated
+/// connections, which the caller enforces after `begin` and `advance`.
 #[derive(Default)]
 pub struct Handshakes {
     open: Slab<Handshake>,
@@ -46,76 +45,70 @@ impl Handshakes {
             self.ready.push_back(slot);
         }
     }
-}
 
-impl EventLoop {
-    /// Starts a handshake. If there are too many handshakes, the oldest one ends.
-    pub(super) fn begin_tls(&mut self, core: &mut Core, mut new: Established) {
-        if self.handshakes.len() >= TLS_HANDSHAKES_MAX
-            && let Some((oldest, _)) = self.handshakes.open.iter().min_by_key(|(_, it)| it.since_ms)
-        {
-            self.end_handshake(core, oldest);
-        }
-        let slot = self.handshakes.open.vacant_key();
-        if let Err(error) = new.socket.register(&self.registry, Source::Handshake(slot).token()) {
-            return log::warn!("Error registering the socket of a new client: {error}");
-        }
-        self.handshakes.open.insert(Handshake { new, since_ms: core.now.ms(), preauth: None });
-        self.charge_handshake(core, slot);
+    /// Returns the next handshake whose socket has had an event.
+    pub fn pop_ready(&mut self) -> Option<usize> {
+        self.ready.pop_front()
     }
 
-    /// Counts the memory of a handshake for the budget before the login. May close any connection
-    /// that has not logged in.
-    fn charge_handshake(&mut self, core: &mut Core, slot: usize) {
-        let open = &mut self.handshakes.open[slot];
+    /// Starts a handshake. If there are too many handshakes, the oldest one ends.
+    pub fn begin(
+        &mut self,
+        core: &mut Core,
+        registry: &Registry,
+        mut new: Established,
+    ) -> io::Result<()> {
+        if self.len() >= TLS_HANDSHAKES_MAX
+            && let Some((oldest, _)) = self.open.iter().min_by_key(|(_, open)| open.since_ms)
+        {
+            self.end(core, oldest);
+        }
+
+        let slot = self.open.vacant_key();
+        new.socket.register(registry, Source::Handshake(slot).token())?;
+        self.open.insert(Handshake { new, since_ms: core.now.ms(), preauth: None });
+        self.charge(core, slot);
+        Ok(())
+    }
+
+    /// Continues a handshake. Returns the connection once the handshake is complete. An error ends
+    /// the handshake.
+    pub fn advance(&mut self, core: &mut Core, slot: usize) -> io::Result<Option<Established>> {
+        match self.open[slot].new.socket.poll_handshake() {
+            Ok(true) => Ok(self.end(core, slot)),
+            Ok(false) => {
+                self.charge(core, slot);
+                Ok(None)
+            }
+            Err(error) => {
+                self.end(core, slot);
+                Err(error)
+            }
+        }
+    }
+
+    /// Charges the memory of a handshake to the budget of unauthenticated connections.
+    fn charge(&mut self, core: &mut Core, slot: usize) {
+        let open = &mut self.open[slot];
         let mut cost = open.new.socket.cost();
         cost.fixed += core.memory.socket_state_bytes();
         core.clients.preauth_mut().charge(&mut open.preauth, PreAuth::Handshake(slot), cost);
-        self.limit_preauth(core);
-    }
-
-    /// Continues handshakes for a limited time, because their signatures take long.
-    pub(super) fn serve_handshakes(&mut self, core: &mut Core) {
-        if self.handshakes.ready.is_empty() {
-            return;
-        }
-        let slice = Slice::begin(TLS_HANDSHAKE_SLICE_US);
-        while let Some(slot) = self.handshakes.ready.pop_front() {
-            self.continue_handshake(core, slot);
-            if slice.is_over() {
-                return;
-            }
-        }
-    }
-
-    fn continue_handshake(&mut self, core: &mut Core, slot: usize) {
-        match self.handshakes.open[slot].new.socket.poll_handshake() {
-            Ok(false) => self.charge_handshake(core, slot),
-            Ok(true) => self
-                .end_handshake(core, slot)
-                .into_iter()
-                .for_each(|new| self.admit_peer(core, new)),
-            Err(error) => {
-                log::debug!("Error accepting a client connection: {error}");
-                self.end_handshake(core, slot);
-            }
-        }
     }
 
     /// Ends a handshake. Dropping the result closes the connection.
-    pub(super) fn end_handshake(&mut self, core: &mut Core, slot: usize) -> Option<Established> {
-        let Handshake { new, mut preauth, .. } = self.handshakes.open.try_remove(slot)?;
+    pub fn end(&mut self, core: &mut Core, slot: usize) -> Option<Established> {
+        let Handshake { new, mut preauth, .. } = self.open.try_remove(slot)?;
         core.clients.preauth_mut().release(&mut preauth);
-        self.handshakes.ready.retain(|other| *other != slot);
+        self.ready.retain(|other| *other != slot);
         Some(new)
     }
 
     /// Ends handshakes that take too long.
-    pub(super) fn time_out_handshakes(&mut self, core: &mut Core) {
+    pub fn time_out(&mut self, core: &mut Core) {
         let limit_ms = core.now.ms().saturating_sub(TLS_HANDSHAKE_MS);
-        let late = self.handshakes.open.iter().filter(|(_, open)| open.since_ms < limit_ms);
+        let late = self.open.iter().filter(|(_, open)| open.since_ms < limit_ms);
         for slot in late.map(|(slot, _)| slot).collect::<Vec<_>>() {
-            self.end_handshake(core, slot);
+            self.end(core, slot);
         }
     }
 }

@@ -20,7 +20,6 @@ use node::core::Core;
 use node::dispatch::Table;
 use slab::Slab;
 
-use super::EventLoop;
 use crate::http::{self, Answer, Peer, Response};
 
 /// The time for serving connections between two pauses. In an idle loop, a pause lasts at least a
@@ -127,6 +126,35 @@ impl Http {
         {
             self.ready.push_back(index);
         }
+    }
+
+    /// Accepts HTTP connections, and serves some of them.
+    #[inline]
+    pub fn serve(&mut self, core: &mut Core, table: &Table, registry: &Registry) {
+        if self.wait() == Duration::ZERO {
+            self.serve_slice(core, table, registry);
+        }
+    }
+
+    #[cold]
+    fn serve_slice(&mut self, core: &mut Core, table: &Table, registry: &Registry) {
+        self.accept(core, registry);
+
+        let slice = Slice::begin(SLICE_US);
+        while let Some(index) = self.ready.pop_front() {
+            let Some(connection) = self.connections.get_mut(index) else { continue };
+            connection.ready = false;
+            match connection.turn(core, table).unwrap_or(Next::Close) {
+                Next::Wait => {}
+                Next::More => self.mark_ready(index),
+                Next::Close => self.close(index),
+            }
+            if slice.is_over() {
+                break;
+            }
+        }
+
+        self.rests_until_us = slice.rest_until_us(HTTP_TIME_PERCENT);
     }
 
     /// Closes connections that are slow, or unused for a long time. Runs once a second.
@@ -269,34 +297,5 @@ impl Connection {
         self.since = clock::instant();
         // The socket may have more input that no event will report.
         Ok(Next::More)
-    }
-}
-
-impl EventLoop {
-    /// Accepts HTTP connections, and serves some of them.
-    #[inline]
-    pub(super) fn serve_http(&mut self, core: &mut Core) {
-        if self.http.wait() == Duration::ZERO {
-            self.serve_http_slice(core);
-        }
-    }
-
-    #[cold]
-    fn serve_http_slice(&mut self, core: &mut Core) {
-        self.http.accept(core, &self.registry);
-        let slice = Slice::begin(SLICE_US);
-        while let Some(index) = self.http.ready.pop_front() {
-            let Some(connection) = self.http.connections.get_mut(index) else { continue };
-            connection.ready = false;
-            match connection.turn(core, self.table).unwrap_or(Next::Close) {
-                Next::Wait => {}
-                Next::More => self.http.mark_ready(index),
-                Next::Close => self.http.close(index),
-            }
-            if slice.is_over() {
-                break;
-            }
-        }
-        self.http.rests_until_us = slice.rest_until_us(HTTP_TIME_PERCENT);
     }
 }

@@ -6,42 +6,45 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
-use base::io::net::{Acceptor, Listener, listen_unix, net};
+use base::io::net::{Acceptor, Listener, Listeners, listen_unix, net};
 use base::text::strerror;
 use node::config::Config;
 use node::core::cluster_settings::{Ports, bus_port};
 use node::core::{Core, Listening};
 
-use super::EventLoop;
+use super::http::Http;
 
-impl EventLoop {
-    /// Replaces all listeners, because port, bind or unixsocket has changed.
-    pub(super) fn relisten(&mut self, core: &mut Core) -> io::Result<()> {
-        drop(self.listeners.take());
-        let mut bound = bind_all(&core.config)?;
-        bound.append(&mut bind_special(core)?);
-        self.use_listeners(core, bound)
-    }
+/// Replaces all listeners, because port, bind or unixsocket has changed.
+pub fn rebind_all(listeners: &mut Listeners, http: &mut Http, core: &mut Core) -> io::Result<()> {
+    drop(listeners.take());
+    let mut bound = bind_all(&core.config)?;
+    bound.append(&mut bind_special(core)?);
+    install(listeners, http, core, bound)
+}
 
-    /// Replaces the listeners for TLS, because tls-port has changed.
-    pub(super) fn relisten_tls(&mut self, core: &mut Core) -> io::Result<()> {
-        let mut kept = self.listeners.take();
-        kept.retain(|listener| !listener.is_tls() || is_special(listener, core));
-        let bound = bind_tls(&core.config).map(|bound| kept.extend(bound));
-        self.use_listeners(core, kept).and(bound)
-    }
+/// Replaces the listeners for TLS, because tls-port has changed.
+pub fn rebind_tls(listeners: &mut Listeners, http: &mut Http, core: &mut Core) -> io::Result<()> {
+    let mut kept = listeners.take();
+    kept.retain(|listener| !listener.is_tls() || is_special(listener, core));
+    let bound = bind_tls(&core.config).map(|bound| kept.extend(bound));
+    install(listeners, http, core, kept).and(bound)
+}
 
-    /// Replaces the listeners for HTTP, because http-port or the addresses have changed.
-    pub(super) fn relisten_http(&mut self, core: &mut Core) -> io::Result<()> {
-        drop(self.http.listeners().take());
-        self.http.listeners().add(bind_http(&core.config)?)
-    }
+/// Replaces the listeners for HTTP, because http-port or the addresses have changed.
+pub fn rebind_http(http: &mut Http, config: &Config) -> io::Result<()> {
+    drop(http.listeners().take());
+    http.listeners().add(bind_http(config)?)
+}
 
-    fn use_listeners(&mut self, core: &mut Core, bound: Vec<Listener>) -> io::Result<()> {
-        publish(&bound, core);
-        self.listeners.add(bound)?;
-        self.relisten_http(core)
-    }
+fn install(
+    listeners: &mut Listeners,
+    http: &mut Http,
+    core: &mut Core,
+    bound: Vec<Listener>,
+) -> io::Result<()> {
+    publish(&bound, core);
+    listeners.add(bound)?;
+    rebind_http(http, &core.config)
 }
 
 /// Binds all TCP addresses and the Unix socket of the configuration. An address that starts with

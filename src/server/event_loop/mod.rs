@@ -2,33 +2,40 @@
 //! loop has the sockets, and connects the subjects with them and with each other. Its methods take
 //! the core as an argument. So a request can have the core, and give the loop to a busy script.
 //!
+//! Code that may run a request or close a client needs the whole loop, and is a method of
+//! `EventLoop`. The other code belongs to a part that owns its state (`Connections`, `Handshakes`,
+//! `Http`, `Cron`, `HostProcess`), or gets only the fields that it uses.
+//!
 //! A request goes through these files:
 //!
 //! - `turn`: the steps of one turn of the loop, in their order. Begin here.
-//! - `listeners`, `handshakes` (TLS) and `clients` bind, accept and close. `connection` reads.
-//! - `requests` parses requests, gives them to `dispatch`, and writes the replies.
+//! - `listeners`, `handshakes` (TLS) and `clients` bind, accept and close. `connections` has the
+//!   table of connections, and `connection` reads from one.
+//! - `requests` parses requests, gives them to `dispatch`, and writes the replies, including those
+//!   that have waited for the append-only file or for replicas.
 //! - `tasks` does what a command has left to the loop. `reconfigure` is the task of CONFIG SET.
 //!
 //! A write then is in the log, and goes on from there:
 //!
-//! - `aof` gives the log to the append-only file, and runs the commands of a load.
+//! - `aof` gives the log to the append-only file.
 //! - `replicas` sends the log, and `primary_link` runs it on the replica. `replication` performs
 //!   the actions of that subject.
-//! - `durability` sends the replies that have waited for the file or for replicas.
+//! - `durability` refuses the held replies whose writes cannot be committed.
 //!
-//! The other files are `start` (creates a node), `users` (the users at
-//! the start), `snapshot` (saves and loads), `migration`,
-//! `cron`, `http`, `process` (signals, samples) and
-//! `shutdown`.
+//! The other files are `start` (creates a node), `users` (the users at the start), `load`,
+//! `snapshot` (saves), `migration`, `cron`, `http`, `process` (samples, the supervisor) and
+//! `shutdown` (also signals and restarts).
 
 mod aof;
 mod clients;
 mod connection;
+mod connections;
 mod cron;
 mod durability;
 mod handshakes;
 mod http;
 mod listeners;
+mod load;
 mod migration;
 mod primary_link;
 mod process;
@@ -43,7 +50,6 @@ mod tasks;
 mod turn;
 mod users;
 
-use std::collections::VecDeque;
 use std::io;
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -56,15 +62,14 @@ use base::io::net::{Event, Listeners, Poll, Registry, Waker};
 use base::resp::request::Batch;
 use node::core::{Core, Lifecycle};
 use node::dispatch::Table;
-use slab::Slab;
 pub use start::{Addresses, StopSignal};
 
-use self::connection::Connection;
+use self::connections::Connections;
 use self::cron::Cron;
 use self::handshakes::Handshakes;
 use self::http::Http;
+use self::process::HostProcess;
 use crate::bus::Bus;
-use crate::process::Process;
 
 /// A node with its event loop.
 pub struct Node {
@@ -81,12 +86,9 @@ struct EventLoop {
     events: Vec<Event>,
     /// The time at which this turn's poll returned.
     turn_started: CycleClock,
-    /// The connections of clients. The index is the client's token.
-    connections: Slab<Connection>,
+    connections: Connections,
     listeners: Listeners,
     handshakes: Handshakes,
-    /// The tokens of clients that the next call of `serve_clients` serves.
-    ready: VecDeque<usize>,
     /// The parsed requests of one client. Taken out while they run.
     batch: Option<Box<Batch>>,
     /// Number of turns for which push messages have been delayed.
@@ -98,8 +100,7 @@ struct EventLoop {
     cron: Cron,
     /// Counts the memory of the node's threads.
     memory: Account,
-    /// `None` for a simulated node.
-    process: Option<Process>,
+    process: HostProcess,
     /// Other threads use it to wake the loop.
     waker: Waker,
     /// Whether the handle has asked the node to stop. The handle also wakes the loop.
@@ -115,7 +116,7 @@ impl Node {
     /// Runs the event loop until the node ends, and returns the exit code.
     pub fn run(&mut self) -> io::Result<i32> {
         let _counted = self.event_loop.memory.register_thread();
-        let _entered = self.event_loop.process.as_ref().map(|it| it.enter_loop(&self.core));
+        let _entered = self.event_loop.process.get().map(|it| it.enter_loop(&self.core));
         self.run_turns().inspect_err(|_| self.remove_unused_nodes_file())
     }
 

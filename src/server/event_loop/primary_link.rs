@@ -16,6 +16,7 @@ use storage::keyspace::ExpireMode;
 
 use super::EventLoop;
 use super::connection::consume;
+use super::connections::Connections;
 
 /// Why the commands of the primary do not continue in this turn.
 enum Stop {
@@ -45,7 +46,7 @@ impl EventLoop {
     }
 
     fn add_primary(&mut self, core: &mut Core, Connected { connection, input, answer }: Connected) {
-        let Some(token) = self.add_connection(core, connection) else { return };
+        let Some(token) = self.connections.add(core, &self.registry, connection) else { return };
         // This input must be used before the next read, which may find the end of the connection.
         let connection = &mut self.connections[token];
         (connection.query, connection.starved) = (input, false);
@@ -58,11 +59,6 @@ impl EventLoop {
         client.blocked = Some(Blocked::PrimaryLink);
         let id = client.id;
         self.replicate(core, |it, env| it.on_primary_connected(id, answer, env));
-    }
-
-    /// Lets the link continue without an event, for example after a pause or a busy script.
-    pub(super) fn resume_primary_link(&mut self, core: &mut Core) {
-        primary_token(core).into_iter().for_each(|token| self.enqueue(token));
     }
 
     pub(super) fn primary_link_cron(&mut self, core: &mut Core) {
@@ -127,7 +123,7 @@ impl EventLoop {
         let Some(connection) = self.connections.get_mut(token) else { return };
         connection.query = input;
         if connection.socket.is_readable() && core.replication.wants_snapshot_bytes() {
-            self.enqueue(token);
+            self.connections.enqueue(token);
         }
     }
 
@@ -174,7 +170,7 @@ impl EventLoop {
                 let connection = &mut self.connections[token];
                 (connection.query, connection.starved) = (input, matches!(stop, Stop::Starved));
                 if !connection.starved || connection.socket.is_readable() {
-                    self.enqueue(token);
+                    self.connections.enqueue(token);
                 }
             }
             Stop::ProtocolError => self.replicate(core, Replication::reconnect),
@@ -258,6 +254,13 @@ impl EventLoop {
             core.durability.note_copied_change(core.log.end().saturating_sub(unchanged_bytes));
         }
         stop.or(progress.starved.then_some(Stop::Starved)).map_or(Ok(()), Err)
+    }
+}
+
+/// Lets the link continue without an event, for example after a pause or a busy script.
+pub(super) fn resume(core: &Core, connections: &mut Connections) {
+    if let Some(token) = primary_token(core) {
+        connections.enqueue(token);
     }
 }
 

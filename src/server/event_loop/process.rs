@@ -1,22 +1,61 @@
-//! Connects the node to its [`Process`]: samples of the system, signals, messages to the
-//! supervisor, and restarts. A simulated node has no process, and gets only SIGTERM.
+//! Connects the node to its [`Process`]: samples of the system, signals, and messages to the
+//! supervisor. A simulated node has no process, so most of these calls do nothing there.
 
-use std::convert::Infallible;
-use std::io;
-use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
-use base::io::clock;
-use base::resp::{Error, OwnedArgs};
+use base::resp::OwnedArgs;
 use node::clients::ClientId;
-use node::config::MaxMemory;
-use node::core::{Actor, Core, Lifecycle, ShutdownOptions, Unit};
+use node::config::{Apply, Config, MaxMemory};
+use node::core::{Actor, Core, Unit};
+use node::memory::Pressure;
 
-use super::EventLoop;
-use super::tasks::answer;
+use super::cron::Cron;
 use crate::process::{Process, Signals};
 
-impl EventLoop {
+/// The process that runs the node.
+pub(super) struct HostProcess {
+    /// `None` for a simulated node.
+    process: Option<Process>,
+    /// `commands_processed` at the cron's last sample of the system.
+    sampled_at: u64,
+}
+
+impl HostProcess {
+    pub(super) fn new(process: Option<Process>) -> Self {
+        HostProcess { process, sampled_at: 0 }
+    }
+
+    pub(super) fn get(&self) -> Option<&Process> {
+        self.process.as_ref()
+    }
+
+    pub(super) fn get_mut(&mut self) -> Option<&mut Process> {
+        self.process.as_mut()
+    }
+
+    /// Applies a changed directive to the process. Returns false if that fails.
+    pub(super) fn apply(&self, change: Apply, config: &Config) -> bool {
+        self.get().is_none_or(|process| process.apply(change, config))
+    }
+
+    pub(super) fn on_role_change(&self, config: &Config, is_replica: bool) {
+        if let Some(process) = &self.process {
+            process.on_role_change(config, is_replica);
+        }
+    }
+
+    pub(super) fn keep_spare_descriptor(&self) {
+        if let Some(process) = &self.process {
+            process.keep_spare_descriptor();
+        }
+    }
+
+    pub(super) fn stop_watchdog(&self) {
+        if let Some(process) = &self.process {
+            process.stop_watchdog();
+        }
+    }
+
     /// Supervisors and Redis's own tests wait for this line, and for those of `announce_ready`.
     pub(super) fn announce_start(&self, core: &Core) {
         if let Some(process) = &self.process {
@@ -40,7 +79,7 @@ impl EventLoop {
 
     /// Samples figures of the operating system, and computes the memory limits from them. If memory
     /// is short and clients use much of it, closes the largest clients.
-    pub(super) fn sample_system(&mut self, core: &mut Core) {
+    pub(super) fn sample_system(&self, core: &mut Core, cron: &Cron) {
         let mut budget = None;
         if let Some(process) = &self.process {
             core.stats.system = process.sample();
@@ -48,8 +87,8 @@ impl EventLoop {
             // budget. One sample per second is enough for them. The first sample prepares for a
             // later percentage.
             if matches!(core.config.maxmemory, MaxMemory::Share(_))
-                || self.cron.runs == 0
-                || self.cron.every(Duration::from_secs(1))
+                || cron.runs == 0
+                || cron.every(Duration::from_secs(1))
             {
                 budget = Some(process.budget(&core.stats.system));
             }
@@ -57,17 +96,30 @@ impl EventLoop {
         core.on_memory_sample(budget);
     }
 
+    /// Samples figures of the operating system: every second, and more often while commands run. An
+    /// idle node takes fewer samples, because they are most of the work of its cron.
+    pub(super) fn sample_system_if_used(&mut self, core: &mut Core, cron: &Cron) {
+        let commands = core.stats.commands_processed;
+        // While memory is full, every run takes a sample, so that writes resume as soon as
+        // possible. Refused writes do not increase `commands_processed`.
+        let is_full = core.memory.limits().pressure == Pressure::Full;
+        if is_full || commands != self.sampled_at || cron.every(Duration::from_secs(1)) {
+            self.sampled_at = commands;
+            self.sample_system(core, cron);
+        }
+    }
+
     /// Call this when a socket was accepted or throttled.
-    pub(super) fn note_kernel_growth(&mut self, core: &mut Core) {
+    pub(super) fn note_kernel_growth(&self, core: &mut Core, cron: &Cron) {
         if core.memory.on_socket_growth() {
-            self.check_container(core);
+            self.check_container(core, cron);
         }
     }
 
     /// Samples the container between two runs of the cron. Closes clients if memory is short.
     #[cold]
-    pub(super) fn check_container(&mut self, core: &mut Core) {
-        self.sample_system(core);
+    pub(super) fn check_container(&self, core: &mut Core, cron: &Cron) {
+        self.sample_system(core, cron);
         core.relieve_memory(0, None);
     }
 
@@ -75,71 +127,8 @@ impl EventLoop {
         self.process.as_ref().and_then(Process::signals)
     }
 
-    pub(super) fn on_signal(&mut self, core: &mut Core) {
-        let received = self.signals().and_then(|signals| signals.receive(&core.config));
-        // The simulator sends only this signal.
-        #[cfg(any(test, feature = "testing"))]
-        let received = match base::io::simulated::is_active() {
-            true => Some(Signals::shutdown_for("SIGTERM", core.config.shutdown_on_sigterm)),
-            false => received,
-        };
-        let Some(options) = received else { return };
-        core.lifecycle.schedule_shutdown(options);
-        self.poll_shutdown(core);
-        if matches!(core.lifecycle, Lifecycle::ShutdownScheduled(_)) && !core.has_whole_data() {
-            log::warn!("The shutdown waits for a busy script. SHUTDOWN NOSAVE does not wait.");
-        }
-    }
-
-    /// Replaces this process with a new run of the program. Returns only if that fails.
-    pub(super) fn restart(
-        &mut self,
-        core: &mut Core,
-        client: ClientId,
-        graceful: bool,
-        delay_ms: u64,
-    ) {
-        let Err(error) = self.try_restart(core, graceful, delay_ms);
-        log::warn!("Can't restart: {error}");
-        let refusal = Error::err("failed to restart the server. Check server logs.");
-        answer(core, Some(client), Err(refusal));
-    }
-
-    fn try_restart(
-        &mut self,
-        core: &mut Core,
-        graceful: bool,
-        delay_ms: u64,
-    ) -> io::Result<Infallible> {
-        if graceful {
-            // This turn does not reach its end, so nodes.conf is saved here.
-            self.apply_cluster_changes(core);
-            if !self.save_before_exit(core, ShutdownOptions::default()) {
-                return Err(io::Error::other("the keys cannot be saved"));
-            }
-        }
-        let config = &core.config;
-        let Some(mut program) = self.process.as_ref().and_then(|it| it.command(config)) else {
-            return Err(io::Error::other("this process was not started as a server"));
-        };
-        if graceful {
-            log::info!("User requested restart...");
-            if let Some(file) = &config.startup.config_file {
-                config.rewrite_file(file, &core.acl.config_lines())?;
-            }
-        }
-        clock::sleep(Duration::from_millis(delay_ms));
-        // Clients must not connect to this process when they expect the new one. All other
-        // descriptors except the standard ones close automatically.
-        self.listeners.take();
-        self.process.iter().for_each(Process::stop_watchdog);
-        let error = program.exec();
-        self.relisten(core)?;
-        Err(error)
-    }
-
     /// Crashes the process. The crash report shows `client` and its command `args`.
-    pub(super) fn segfault(&mut self, core: &mut Core, client: ClientId, args: &OwnedArgs) {
+    pub(super) fn segfault(&self, core: &mut Core, client: ClientId, args: &OwnedArgs) {
         let args = args.args();
         let unit = Unit::new(core, Actor::Client);
         if let Some(client) = core.clients.by_id(client) {

@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::io;
 
+use base::io::net::{Listeners, Waker};
 use base::resp::Error;
 use cluster::Urgency;
 use node::aof::Aof;
@@ -12,12 +13,32 @@ use node::core::Core;
 use node::replication;
 
 use super::EventLoop;
-use super::aof::hold_reply_for_history;
+use super::aof::{hold_reply_for_history, with_aof};
+use super::cron::Cron;
+use super::http::Http;
+use super::listeners::{rebind_all, rebind_http, rebind_tls};
+use super::process::HostProcess;
 use super::tasks::answer;
+use crate::bus::Bus;
 
-impl EventLoop {
+/// The parts of the event loop that depend on directives.
+pub(super) struct Reconfiguration<'a> {
+    process: &'a HostProcess,
+    listeners: &'a mut Listeners,
+    http: &'a mut Http,
+    bus: Option<&'a mut Bus>,
+    cron: &'a mut Cron,
+    waker: &'a Waker,
+}
+
+impl<'a> Reconfiguration<'a> {
+    pub(super) fn new(event_loop: &'a mut EventLoop) -> Self {
+        let EventLoop { process, listeners, http, bus, cron, waker, .. } = event_loop;
+        Reconfiguration { process, listeners, http, bus: bus.as_deref_mut(), cron, waker }
+    }
+
     /// Applies changed directives, or reverts the change if one fails. Replies to CONFIG SET.
-    pub(super) fn reconfigure(
+    pub(super) fn run(
         &mut self,
         core: &mut Core,
         client: Option<ClientId>,
@@ -58,7 +79,7 @@ impl EventLoop {
     /// The reason why a directive could not be applied. The configuration still has the new value.
     fn failure(&self, core: &Core, change: Apply) -> Cow<'static, str> {
         if change == Apply::MaxClients
-            && let Some(process) = &self.process
+            && let Some(process) = self.process.get()
             && let Err(allowed) = process.fit_clients(&core.config)
         {
             return format!(
@@ -72,19 +93,24 @@ impl EventLoop {
 
     /// Applies one kind of change. Returns whether this succeeded.
     fn apply(&mut self, core: &mut Core, change: Apply) -> bool {
-        if self.process.as_ref().is_some_and(|process| !process.apply(change, &core.config)) {
+        if !self.process.apply(change, &core.config) {
             return false;
         }
         match change {
-            Apply::Port | Apply::Bind => return succeeds(self.relisten(core)),
-            Apply::HttpPort => return succeeds(self.relisten_http(core)),
+            Apply::Port | Apply::Bind => {
+                return succeeds(rebind_all(self.listeners, self.http, core));
+            }
+            Apply::HttpPort => return succeeds(rebind_http(self.http, &core.config)),
             Apply::Tls => return self.apply_tls(core),
-            Apply::TlsPort => return self.apply_tls(core) && succeeds(self.relisten_tls(core)),
+            Apply::TlsPort => {
+                return self.apply_tls(core)
+                    && succeeds(rebind_tls(self.listeners, self.http, core));
+            }
             Apply::Dir => return self.move_cluster_file(core),
-            Apply::AppendOnly => return self.with_aof(core, Aof::apply_appendonly),
+            Apply::AppendOnly => return with_aof(core, self.waker, Aof::apply_appendonly),
             Apply::Hz => self.cron.set_hz(core),
             Apply::MaxMemory => {
-                self.sample_system(core);
+                self.process.sample_system(core, self.cron);
                 core.evict(None);
             }
             Apply::MaxMemoryClients => core.clients.recount_all(),

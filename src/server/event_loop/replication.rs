@@ -1,18 +1,21 @@
 //! Gives replication the parts of the node that it needs, performs its actions, and tells the other
 //! subjects about a new role. The sockets are in `replicas.rs` and `primary_link.rs`.
 
+use base::limits::{SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN};
 use base::resp::Error;
 use node::aof::Aof;
+use node::clients::ClientId;
 use node::clients::client::{Awaited, Blocked, Client, ClientFlags};
 use node::clients::pause::PauseBy;
 use node::core::Core;
 use node::dispatch::blocked::{self, End};
-use node::replication::{Action, Env, Replication};
+use node::replication::{Action, Env, PsyncRequest, Replication, Round};
 
 use super::EventLoop;
+use super::aof::with_aof;
 use super::durability::{forget_changes, refuse_unconfirmed};
-use super::primary_link::send_to_primary;
-use super::replicas::refuse_replica;
+use super::primary_link::{self, send_to_primary};
+use super::replicas::{self, refuse_replica};
 
 impl EventLoop {
     /// Calls replication, and performs the actions that it asks for.
@@ -64,7 +67,7 @@ impl EventLoop {
                 }
             }
             Action::SendToPrimary(bytes) => send_to_primary(core, &bytes),
-            Action::ServePrimary => self.resume_primary_link(core),
+            Action::ServePrimary => primary_link::resume(core, &mut self.connections),
             Action::Follow(primary) => {
                 core.follow(primary);
                 self.run_tasks(core);
@@ -72,18 +75,65 @@ impl EventLoop {
             Action::ResumeWrites => self.end_pause(core, PauseBy::Failover),
             Action::UpdateExpiry => core.update_expire_mode(),
             Action::StopAofAndLoad => {
-                self.with_aof(core, Aof::switch_off);
+                with_aof(core, &self.waker, Aof::switch_off);
                 let options = core.load_options();
                 self.replicate(core, |it, env| it.begin_load(options, env));
             }
             Action::ForgetChanges => forget_changes(core),
             Action::ResumeAof => {
-                if core.config.appendonly && !self.with_aof(core, Aof::resume) {
+                if core.config.appendonly && !with_aof(core, &self.waker, Aof::resume) {
                     log::warn!("Failed enabling the AOF after successful master synchronization!");
                 }
             }
             Action::RewriteAof if core.aof.is_writing() => core.aof.schedule_rewrite(),
             Action::RewriteAof => {}
+        }
+    }
+
+    /// SYNC and PSYNC
+    pub(super) fn accept_replica(
+        &mut self,
+        core: &mut Core,
+        id: ClientId,
+        request: Option<PsyncRequest>,
+    ) {
+        let Some(client) = core.clients.by_id_mut(id) else { return };
+        client.flags |= ClientFlags::REPLICA;
+        let peer = client.peer.clone();
+        self.replicate(core, |it, env| it.open_session(id, &peer, request.as_ref(), env));
+    }
+
+    /// Sends new changes to the replicas that read the log from memory.
+    #[inline]
+    pub(super) fn feed_replicas(&mut self, core: &mut Core) {
+        if core.replication.has_rounds() {
+            self.feed_round(core, Round::BeforeReplies);
+            self.run_tasks(core);
+        }
+    }
+
+    /// Sends snapshots and older changes to the other replicas.
+    #[inline]
+    pub(super) fn feed_syncing_replicas(&mut self, core: &mut Core) {
+        if core.replication.has_rounds() {
+            self.feed_round(core, Round::AfterReplies);
+            core.replication.end_rounds(&core.snapshots);
+        }
+    }
+
+    #[inline(never)] // keeps the turns of a node without replicas short
+    fn feed_round(&mut self, core: &mut Core, round: Round) {
+        // The limit is low after a short turn, so that the next requests do not wait long. A long
+        // turn can add many bytes to the log, so the limit grows with the duration of the turn.
+        const BYTES_PER_NS: usize = 2;
+        let turn_ns = self.turn_started.elapsed_ns() as usize;
+        let bytes_max = (turn_ns * BYTES_PER_NS).clamp(SYNC_CHUNK_BYTES, WRITE_BYTES_PER_TURN);
+
+        for id in self.replicate(core, |it, env| it.begin_round(round, env)) {
+            let Some(token) = core.clients.token_of(id) else { continue };
+            if !replicas::feed(core, id, token, &mut self.connections[token].socket, bytes_max) {
+                self.close(core, token);
+            }
         }
     }
 
@@ -100,7 +150,7 @@ impl EventLoop {
         core.apply_role();
         core.forwarding.on_role_change();
         core.durability.renew_patience();
-        self.process.iter().for_each(|it| it.on_role_change(&core.config, is_replica));
+        self.process.on_role_change(&core.config, is_replica);
         self.replicate(core, |it, env| it.begin_role(was_replica, env));
     }
 
@@ -112,7 +162,7 @@ impl EventLoop {
             core.replication.set_role(core.waiting_role(), core.now.ms());
             self.on_role_change(core, was_replica);
             // The files keep the data from before the script until the copy has arrived.
-            self.with_aof(core, Aof::switch_off);
+            with_aof(core, &self.waker, Aof::switch_off);
             core.snapshots.cancel_save(&mut core.keyspace);
             self.replicate(core, Replication::remove_data);
         }

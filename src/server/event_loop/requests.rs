@@ -22,9 +22,9 @@ use node::dispatch::{Table, one_server};
 use node::forward::{self, Forwarding};
 use storage::value::Place;
 
-use super::EventLoop;
 use super::clients::log_peer_closed;
 use super::connection::{Connection, consume};
+use super::{EventLoop, migration, replicas};
 
 /// The reason why `run_requests` has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,11 +67,11 @@ impl EventLoop {
             self.charge_preauth(core, token);
         } else if core.memory.limits().is_share() {
             if has_more {
-                self.measure_socket(core, token);
+                self.connections.measure_socket(core, token);
             }
             // A turn reads from all clients before the first command checks the memory.
             if core.memory.is_check_due() {
-                self.check_container(core);
+                self.process.check_container(core, &self.cron);
                 self.run_tasks(core);
             }
         }
@@ -132,6 +132,19 @@ impl EventLoop {
         self.end_serving(core, token, buffer, stop);
     }
 
+    /// Serves the connection of a slot migration to its target.
+    #[cold]
+    fn serve_target(&mut self, core: &mut Core, token: usize) {
+        let Some(id) = core.clients.get(token).map(|client| client.id) else { return };
+        let connection = &mut self.connections[token];
+
+        if !migration::read_target(core, id, connection, self.batch.get_or_insert_default()) {
+            self.close(core, token);
+        } else if connection.socket.is_readable() {
+            self.connections.enqueue(token);
+        }
+    }
+
     /// Many libraries write a whole pipeline before they read. So the input of a client that must
     /// read first goes on, up to `client-query-buffer-limit`.
     #[cold]
@@ -139,7 +152,7 @@ impl EventLoop {
         if self.connections[token].socket.read_ahead(READ_BYTES_PER_TURN) {
             self.on_input(core, token, 0);
             core.clients.recount(&core.config, token);
-            self.enqueue(token);
+            self.connections.enqueue(token);
         }
     }
 
@@ -408,12 +421,12 @@ impl EventLoop {
             (connection.preauth.is_some(), connection.socket.is_readable());
         core.after_serving(token);
         if listed {
-            self.enqueue(token);
+            self.connections.enqueue(token);
         }
         if is_preauth || was_preauth {
             // Input behind a successful login does not count, so it is measured only now.
             if is_preauth && has_more {
-                self.measure_socket(core, token);
+                self.connections.measure_socket(core, token);
             }
             self.charge_preauth(core, token);
         }
@@ -469,7 +482,8 @@ impl EventLoop {
         let bytes_max = room.map_or(bytes_max, |room| bytes_max.min(room + THROTTLED_WRITE_BYTES));
         let Some(client) = core.clients.get_mut(token) else { return };
         if client.is(ClientFlags::REPLICA) && client.reply.output.pending() > 0 {
-            return self.close_rogue_replica(core, token);
+            replicas::log_rogue_replica(core, token);
+            return self.close(core, token);
         }
         // The kernel would keep the output of a client that is being closed to free memory.
         let is_evicted = room.is_some() && client.is(ClientFlags::CLOSE_ASAP);
@@ -518,7 +532,31 @@ impl EventLoop {
                 return core.forwarding.on_drained(token);
             }
             core.clients.set_blocked_at(token, None);
-            self.enqueue(token);
+            self.connections.enqueue(token);
+        }
+    }
+
+    /// Sends the replies that are committed now. Their clients may then run further requests.
+    #[inline]
+    pub(super) fn release_held(&mut self, core: &mut Core) {
+        core.commit();
+        if core.durability.has_held_clients() {
+            self.send_committed_replies(core);
+        }
+    }
+
+    fn send_committed_replies(&mut self, core: &mut Core) {
+        let count =
+            if core.lifecycle.is_serving() { self.connections.ready().len() } else { usize::MAX };
+        core.durability.release(&mut core.clients, count, |token| self.connections[token].queued);
+        while let Some(token) = core.durability.pop_released() {
+            let connection = self.connections.get(token);
+            let may_have_requests =
+                connection.is_some_and(|it| it.socket.is_readable() || !it.starved);
+            self.flush(core, token);
+            if may_have_requests {
+                self.connections.enqueue(token);
+            }
         }
     }
 
@@ -543,7 +581,7 @@ impl EventLoop {
                 self.flush(core, token);
             }
             if may_have_requests {
-                self.enqueue(token);
+                self.connections.enqueue(token);
             }
         }
     }

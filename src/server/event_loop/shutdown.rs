@@ -2,11 +2,15 @@
 //! changes, or until one of them has taken over its slots (`protocol/role/handover.rs`). Then the
 //! last snapshot is saved. A shutdown never saves half of a busy script: it waits for the script if
 //! it must save the keys. Otherwise the node ends without the script's changes. [`Lifecycle`] has
-//! the states.
+//! the states. DEBUG RESTART also ends the process here.
 
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::process::CommandExt;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use base::io::clock;
 use base::resp::Error;
 use cluster::Handover;
 use node::aof::{Aof, Status};
@@ -16,9 +20,10 @@ use node::clients::{Client, ClientId};
 use node::core::{Core, Lifecycle, ShutdownOptions};
 use node::dispatch::one_server::say_goodbye;
 
-use super::EventLoop;
+use super::aof::with_aof;
 use super::snapshot::save;
 use super::tasks::answer;
+use super::{EventLoop, listeners};
 use crate::process::Signals;
 
 /// A handover has short time limits, so the loop does not sleep until the next cron run.
@@ -44,6 +49,22 @@ impl EventLoop {
         self.shutdown(core, ShutdownOptions { force: true, now: true, failover: false, ..asked });
     }
 
+    pub(super) fn on_signal(&mut self, core: &mut Core) {
+        let received = self.process.signals().and_then(|signals| signals.receive(&core.config));
+        // The simulator sends only this signal.
+        #[cfg(any(test, feature = "testing"))]
+        let received = match base::io::simulated::is_active() {
+            true => Some(Signals::shutdown_for("SIGTERM", core.config.shutdown_on_sigterm)),
+            false => received,
+        };
+        let Some(options) = received else { return };
+        core.lifecycle.schedule_shutdown(options);
+        self.poll_shutdown(core);
+        if matches!(core.lifecycle, Lifecycle::ShutdownScheduled(_)) && !core.has_whole_data() {
+            log::warn!("The shutdown waits for a busy script. SHUTDOWN NOSAVE does not wait.");
+        }
+    }
+
     /// Ends the node after this turn, or when its replicas have all changes. If that fails, the
     /// node continues.
     fn shutdown(&mut self, core: &mut Core, options: ShutdownOptions) {
@@ -54,7 +75,7 @@ impl EventLoop {
             return core.lifecycle.schedule_shutdown(options);
         }
         log::info!("User requested shutdown...");
-        self.notify_supervisor(core, "STOPPING=1\n");
+        self.process.notify_supervisor(core, "STOPPING=1\n");
         let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
         let offset = core.log.end();
         core.cluster
@@ -104,7 +125,7 @@ impl EventLoop {
 
     /// Cancels the shutdown. Clients of SHUTDOWN get an error.
     pub(super) fn cancel_shutdown(&mut self, core: &mut Core) {
-        if let Some(signals) = self.signals() {
+        if let Some(signals) = self.process.signals() {
             signals.reset();
         }
         core.cluster.iter_mut().for_each(|cluster| cluster.role.cancel_shutdown());
@@ -119,13 +140,13 @@ impl EventLoop {
             core.clients.set_blocked_by_id(id, None);
             let error = Error::err("Errors trying to SHUTDOWN. Check logs.");
             answer(core, Some(id), Err(error));
-            self.enqueue(token);
+            self.connections.enqueue(token);
         }
     }
 
     /// Saves and cleans up before the node ends (Redis: finishShutdown). Returns false if that
     /// fails and `options` does not force the end.
-    pub(super) fn save_before_exit(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
+    fn save_before_exit(&mut self, core: &mut Core, options: ShutdownOptions) -> bool {
         let problem = "This is a voting primary. Shutting down may cause the cluster to go down";
         if options.safe
             && core.cluster.as_ref().is_some_and(|cluster| cluster.has_slots())
@@ -146,12 +167,12 @@ impl EventLoop {
         let is_hurried = options.force && options.nosave;
         let may_lose_aof = options.force || options.nosave;
         if !is_hurried
-            && !self.with_aof(core, |aof, env| aof.repair(has_whole_data, env))
+            && !with_aof(core, &self.waker, |aof, env| aof.repair(has_whole_data, env))
             && !self.ends_despite(core, "Error trying to rewrite the lost AOF", may_lose_aof)
         {
             return false;
         }
-        self.with_aof(core, Aof::cancel_rewrite);
+        with_aof(core, &self.waker, Aof::cancel_rewrite);
         self.save_final_snapshot(core, options)
             || self.ends_despite(core, "Error trying to save the DB", options.force)
     }
@@ -167,13 +188,19 @@ impl EventLoop {
         log::warn!("Redis is now ready to exit, bye bye...");
     }
 
+    /// Writes and syncs everything while the loop waits, and sends the replies that are safe then.
+    pub(super) fn finish_aof(&mut self, core: &mut Core) {
+        with_aof(core, &self.waker, Aof::finish);
+        self.release_held(core);
+    }
+
     /// Reports a problem during a shutdown. Returns whether the node ends anyway.
     fn ends_despite(&self, core: &Core, problem: &str, is_forced: bool) -> bool {
         if is_forced {
             log::warn!("{problem}. Exit anyway.");
         } else {
             log::warn!("{problem}, can't exit.");
-            self.notify_supervisor(core, &format!("STATUS={problem}, can't exit.\n"));
+            self.process.notify_supervisor(core, &format!("STATUS={problem}, can't exit.\n"));
         }
         is_forced
     }
@@ -184,7 +211,7 @@ impl EventLoop {
             return true;
         }
         log::info!("Saving the final RDB snapshot before exiting.");
-        let stop = self.signals().map(Signals::begin_last_save);
+        let stop = self.process.signals().map(Signals::begin_last_save);
         let saved = save(core, stop.as_deref());
         if saved {
             core.vouch_for_snapshot();
@@ -193,6 +220,54 @@ impl EventLoop {
             std::process::exit(1);
         }
         saved
+    }
+
+    /// Replaces this process with a new run of the program. Returns only if that fails.
+    pub(super) fn restart(
+        &mut self,
+        core: &mut Core,
+        client: ClientId,
+        graceful: bool,
+        delay_ms: u64,
+    ) {
+        let Err(error) = self.try_restart(core, graceful, delay_ms);
+        log::warn!("Can't restart: {error}");
+        let refusal = Error::err("failed to restart the server. Check server logs.");
+        answer(core, Some(client), Err(refusal));
+    }
+
+    fn try_restart(
+        &mut self,
+        core: &mut Core,
+        graceful: bool,
+        delay_ms: u64,
+    ) -> io::Result<Infallible> {
+        if graceful {
+            // This turn does not reach its end, so nodes.conf is saved here.
+            self.apply_cluster_changes(core);
+            if !self.save_before_exit(core, ShutdownOptions::default()) {
+                return Err(io::Error::other("the keys cannot be saved"));
+            }
+        }
+        let config = &core.config;
+        let Some(mut program) = self.process.get().and_then(|process| process.command(config))
+        else {
+            return Err(io::Error::other("this process was not started as a server"));
+        };
+        if graceful {
+            log::info!("User requested restart...");
+            if let Some(file) = &config.startup.config_file {
+                config.rewrite_file(file, &core.acl.config_lines())?;
+            }
+        }
+        clock::sleep(Duration::from_millis(delay_ms));
+        // Clients must not connect to this process when they expect the new one. All other
+        // descriptors except the standard ones close automatically.
+        self.listeners.take();
+        self.process.stop_watchdog();
+        let error = program.exec();
+        listeners::rebind_all(&mut self.listeners, &mut self.http, core)?;
+        Err(error)
     }
 }
 

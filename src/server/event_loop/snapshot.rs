@@ -1,23 +1,19 @@
-//! Connects snapshots with clients, replicas, the append-only file and the start of the node.
+//! Starts saves, and reports the end of a snapshot to the subject that has asked for it.
 
-use std::io;
 use std::sync::atomic::AtomicBool;
 
 use base::resp::Error;
-use node::aof::Aof;
 use node::clients::ClientId;
 use node::core::Core;
-use node::core::tasks::Reload;
-use node::durability::Loaded;
 use node::replication::Replication;
-use node::snapshot::{Ended, FileSlice, LoadOptions, Outcome, Purpose, remove_leftovers};
-use storage::keyspace::Free;
+use node::snapshot::{Ended, Outcome, Purpose};
 
 use super::EventLoop;
+use super::aof::with_aof;
 use super::tasks::{answer, reply};
 
 /// The reply to a failed save, as in Redis. The reason is in the server log.
-fn save_error() -> Error {
+pub(super) fn save_error() -> Error {
     Error::Custom("ERR".into())
 }
 
@@ -53,7 +49,7 @@ impl EventLoop {
         match ended.purpose {
             Purpose::Base => {
                 let is_serving = core.lifecycle.is_serving();
-                self.with_aof(core, |aof, env| aof.on_base_ended(ended, is_serving, env));
+                with_aof(core, &self.waker, |aof, env| aof.on_base_ended(ended, is_serving, env));
             }
             Purpose::ReplicaStream(..) => {
                 self.replicate(core, |it, env| it.on_stream_end(is_complete, env))
@@ -92,70 +88,6 @@ impl EventLoop {
             || core.snapshots.is_reserved(core.now.seconds());
         core.snapshots.set_awaited(is_awaited);
     }
-
-    /// Begins the load at the start, and loads the first slice. An append-only file is newer than
-    /// the RDB file, so it comes first.
-    pub(super) fn begin_load(&mut self, core: &mut Core) -> io::Result<()> {
-        if core.config.appendonly && self.begin_aof_load(core, None)? {
-            return Ok(());
-        }
-        let options = core.load_options();
-        match core.with_snapshots(|snapshots, env| snapshots.open_rdb_file(options, env))? {
-            true => self.poll_load(core),
-            false => self.on_rdb_file_loaded(core),
-        }
-    }
-
-    /// Loads a slice of the RDB file, if the node is still starting.
-    pub(super) fn poll_load(&mut self, core: &mut Core) -> io::Result<()> {
-        if !core.snapshots.is_loading_rdb_file() {
-            return Ok(());
-        }
-        let slice = core.with_snapshots(|snapshots, env| snapshots.load_rdb_file(env))?;
-        if on_file_slice(core, slice) { self.on_rdb_file_loaded(core) } else { Ok(()) }
-    }
-
-    /// If the append-only file is switched on, makes the loaded keys its first base.
-    fn on_rdb_file_loaded(&mut self, core: &mut Core) -> io::Result<()> {
-        if core.config.appendonly || core.config.startup.keeps_snapshots {
-            remove_leftovers(&core.config);
-        }
-        if core.config.appendonly {
-            self.with_aof(core, Aof::create)?;
-        }
-        self.on_loaded(core, Loaded::Snapshot);
-        Ok(())
-    }
-
-    /// Runs after the load: tells the cluster which slots have keys, connects to the primary, and
-    /// begins to serve clients.
-    pub(super) fn on_loaded(&mut self, core: &mut Core, loaded: Loaded) {
-        if let Some((cluster, env)) = core.cluster_and_env() {
-            cluster.on_loaded(env);
-        }
-        core.redeem_voucher(loaded);
-        core.update_gates();
-        core.distrust_data();
-        self.replicate(core, Replication::connect);
-        self.announce_ready(core);
-    }
-
-    /// DEBUG RELOAD: saves all keys and loads them again. No client is served meanwhile.
-    pub(super) fn reload(&mut self, core: &mut Core, client: Option<ClientId>, how: Reload) {
-        let outcome = match how.nosave || save(core, None) {
-            true => load_again(core, how).map_err(|error| {
-                log::warn!("{error}");
-                core.end_load();
-                Error::err("Error trying to load the RDB dump, check server logs.")
-            }),
-            false => Err(save_error()),
-        };
-        if how.nosave {
-            let reason = "DEBUG RELOAD NOSAVE has loaded other data";
-            self.replicate(core, |it, env| it.leave_history(reason, env));
-        }
-        answer(core, client, outcome);
-    }
 }
 
 /// Writes the RDB file while the loop waits. See [`node::snapshot::Snapshots::save`].
@@ -183,31 +115,4 @@ pub(super) fn on_flushall(core: &mut Core) {
     if !core.config.save.is_empty() {
         save(core, None);
     }
-}
-
-/// Returns whether the load has ended.
-fn on_file_slice(core: &mut Core, slice: FileSlice) -> bool {
-    if let Some((position, db)) = slice.origin {
-        core.continue_history(position, db);
-    }
-    core.cluster.iter_mut().for_each(|cluster| cluster.load_entries(&slice.shard_entries));
-    slice.expired.iter().for_each(|(db, key)| core.log_expired(*db, key));
-    if slice.is_last {
-        core.end_load();
-    }
-    slice.is_last
-}
-
-fn load_again(core: &mut Core, how: Reload) -> io::Result<()> {
-    if !how.noflush {
-        core.with_snapshots(|_, data| data.clear(Free::Now));
-    }
-    // The journal does not list the keys of a file.
-    for index in core.indexes.iter_mut() {
-        index.restart_backfill();
-    }
-    let options = LoadOptions { replaces: how.merge, ..core.load_options() };
-    let slice = core.with_snapshots(|snapshots, env| snapshots.reload(options, env))?;
-    on_file_slice(core, slice);
-    Ok(())
 }

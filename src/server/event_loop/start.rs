@@ -1,6 +1,5 @@
 //! Creates a node from its configuration, and binds its addresses.
 
-use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,11 +13,12 @@ use base::io::reclaimer::Reclaimer;
 use node::config::Config;
 use node::core::{Core, Now};
 use node::dispatch::sharing::apply;
-use slab::Slab;
 
+use super::connections::Connections;
 use super::cron::Cron;
 use super::handshakes::Handshakes;
 use super::http::Http;
+use super::process::HostProcess;
 use super::{EventLoop, Node, listeners, users};
 use crate::bus::SavedState;
 use crate::process::Process;
@@ -136,17 +136,16 @@ impl Node {
             registry,
             events: Vec::new(),
             turn_started: clock::CycleClock::now(),
-            connections: Slab::new(),
+            connections: Connections::default(),
             listeners,
             handshakes: Handshakes::default(),
-            ready: VecDeque::new(),
             batch: None,
             pushes_waited: 0,
             bus,
             http,
             memory,
             waker,
-            process,
+            process: HostProcess::new(process),
             stop: Arc::new(AtomicBool::new(false)),
         };
         Ok(Node { core: Box::new(core), event_loop })
@@ -156,7 +155,7 @@ impl Node {
     /// process.
     pub fn handle_signals(&mut self) -> io::Result<()> {
         let Node { core, event_loop } = self;
-        if let Some(process) = &mut event_loop.process {
+        if let Some(process) = event_loop.process.get_mut() {
             process.handle_signals(&event_loop.registry, Source::Signals.token(), &core.config)?;
         }
         Ok(())

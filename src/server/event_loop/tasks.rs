@@ -9,6 +9,8 @@ use node::core::{Core, Task};
 use node::dispatch::{blocked, execute};
 
 use super::EventLoop;
+use super::aof::bgrewriteaof_command;
+use super::reconfigure::Reconfiguration;
 use super::snapshot::{bgsave_command, on_flushall, save_command};
 
 impl EventLoop {
@@ -42,26 +44,26 @@ impl EventLoop {
     fn run_task(&mut self, core: &mut Core, task: Task) {
         match task {
             Task::Close(id) => self.close_by_id(core, id),
-            Task::FreeEmptyBuffers => self.free_empty_buffers(core),
+            Task::FreeEmptyBuffers => self.connections.free_empty_buffers(core),
             Task::Reconfigure { client, change, sets_password } => {
-                self.reconfigure(core, client, change, sets_password);
+                Reconfiguration::new(self).run(core, client, change, sets_password);
             }
             Task::Restart { client, graceful, delay_ms } => {
                 self.restart(core, client, graceful, delay_ms);
             }
-            Task::Segfault { client, args } => self.segfault(core, client, &args),
+            Task::Segfault { client, args } => self.process.segfault(core, client, &args),
             Task::AbortShutdown => self.cancel_shutdown(core),
             Task::Shutdown { client, how } => self.shutdown_command(core, client, how),
             Task::Unpaused => self.on_pause_end(core),
             Task::Unblocked(id) => {
                 if let Some(token) = core.clients.token_of(id) {
-                    self.enqueue(token);
+                    self.connections.enqueue(token);
                 }
             }
             Task::SaveClusterConfig { client } => self.save_cluster_config(core, client),
             Task::Save { client } => save_command(core, client),
             Task::BackgroundSave { client } => bgsave_command(core, client),
-            Task::RewriteAof { client } => self.bgrewriteaof_command(core, client),
+            Task::RewriteAof { client } => bgrewriteaof_command(core, &self.waker, client),
             Task::LoadAof { client } => self.reload_aof(core, client),
             Task::CancelSave => _ = core.snapshots.cancel_save(&mut core.keyspace),
             Task::StopSaving => core.snapshots.fail(),
@@ -110,7 +112,7 @@ impl EventLoop {
                 && matches!(client.blocked, Some(Blocked::Postponed))
             {
                 core.clients.set_blocked_by_id(id, None);
-                self.enqueue(token);
+                self.connections.enqueue(token);
             }
         }
         self.run_tasks(core);

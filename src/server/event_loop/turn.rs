@@ -21,15 +21,16 @@ use node::forward::Forwarding;
 use node::module;
 use scripting::Kill;
 
+use super::aof::{self, with_aof};
 use super::durability::refuse_unconfirmed;
-use super::{EventLoop, shutdown};
+use super::{EventLoop, migration, shutdown};
 
 impl EventLoop {
     /// Begins to load the data. Turns follow.
     pub(super) fn start(&mut self, core: &mut Core) -> io::Result<()> {
-        self.sample_system(core);
+        self.process.sample_system(core, &self.cron);
         core.memory.update_peak(core.now.unix_s());
-        self.announce_start(core);
+        self.process.announce_start(core);
         self.begin_load(core)?;
         self.turn_started = CycleClock::now();
         self.end_turn(core);
@@ -56,7 +57,7 @@ impl EventLoop {
         self.always(core, Self::serve_handshakes);
         // During a busy script, the cluster answers pings and postpones the rest.
         self.always(core, Self::serve_bus);
-        self.always(core, Self::serve_http);
+        self.always(core, |it, core| it.http.serve(core, it.table, &it.registry));
         self.unless_busy(core, |_, core| core.poll_defrag());
         self.always(core, Self::poll_shutdown);
         self.always(core, Self::run_cron_if_due);
@@ -89,7 +90,7 @@ impl EventLoop {
         self.unless_busy(core, |_, core| core.send_messages_of_turn());
         self.always(core, |it, core| it.forward(core, Forwarding::send));
         self.always(core, Self::close_large_clients);
-        self.always(core, Self::feed_aof);
+        self.always(core, |it, core| aof::feed(core, &it.waker, &it.connections));
         // The replies of a turn wait for all changes of the turn, and so for the busy script.
         self.unless_busy(core, |_, core| core.end_durability_turn());
         self.always(core, Self::feed_replicas);
@@ -128,7 +129,7 @@ impl EventLoop {
 
     /// How long the next turn may wait for events.
     pub(super) fn timeout(&self, core: &Core) -> Duration {
-        let idle = self.ready.is_empty()
+        let idle = self.connections.ready().is_empty()
             && core.tasks.is_empty()
             && !core.clients.has_pending_writes()
             && !core.is_expiring()
@@ -185,7 +186,7 @@ impl EventLoop {
             self.flush(core, token);
         }
         if has_input {
-            self.enqueue(token);
+            self.connections.enqueue(token);
         }
     }
 
@@ -215,27 +216,18 @@ impl EventLoop {
         }
     }
 
-    /// Adds a connection to `ready`, for the next call of `serve_clients`.
-    pub(super) fn enqueue(&mut self, token: usize) {
-        if let Some(connection) = self.connections.get_mut(token)
-            && !std::mem::replace(&mut connection.queued, true)
-        {
-            self.ready.push_back(token);
-        }
-    }
-
-    /// Serves the connections that are in `ready` now. All connections are read before the first
+    /// Serves the connections that are ready now. All connections are read before the first
     /// request runs. This order uses the processor's caches better.
     fn serve_clients(&mut self, core: &mut Core) {
-        let count = self.ready.len();
+        let count = self.connections.ready().len();
         for index in 0..count {
-            self.receive(core, self.ready[index]);
+            self.receive(core, self.connections.ready()[index]);
         }
         for _ in 0..count {
             if !core.lifecycle.is_serving() {
                 return;
             }
-            let Some(token) = self.ready.pop_front() else { return };
+            let Some(token) = self.connections.pop_ready() else { return };
             self.serve(core, token);
         }
     }
@@ -254,6 +246,37 @@ impl EventLoop {
         if module::poll(core, self.table) {
             self.resume_postponed(core);
         }
+    }
+
+    /// Resumes the requests that wait for the shard, if it has made progress.
+    #[inline]
+    fn poll_readiness(&mut self, core: &mut Core) {
+        if core.durability.is_unready()
+            && core.with_quorum(|it, quorum, _| it.poll_readiness(quorum))
+        {
+            self.resume_postponed(core);
+        }
+    }
+
+    #[inline]
+    fn poll_migrations(&mut self, core: &mut Core) {
+        if !core.migration.slots.is_idle() {
+            migration::advance(core, self.table, &mut self.connections, &self.registry);
+            self.run_tasks(core);
+        }
+    }
+
+    #[inline]
+    fn poll_aof(&mut self, core: &mut Core) {
+        if !core.aof.needs_poll() {
+            return;
+        }
+
+        let has_held_replies = core.durability.has_uncommitted_turns();
+        if with_aof(core, &self.waker, |aof, env| aof.poll(has_held_replies, env)) {
+            self.resume_postponed(core);
+        }
+        aof::report_latencies(core);
     }
 
     fn close_large_clients(&mut self, core: &mut Core) {
