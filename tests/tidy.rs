@@ -11,11 +11,8 @@ const COLUMNS_MAX: usize = 100;
 /// The most files that may have an `impl` of one type. A type that needs more is several types.
 const IMPL_FILES_MAX: usize = 9;
 /// The types that have had more files since before that limit. Their numbers may only fall.
-const IMPL_FILES_OF_OLD_TYPES: &[(&str, usize)] = &[
-    ("node/core Core", 16),
-    ("server/event_loop EventLoop", 11),
-    ("node/replication Replication", 13),
-];
+const IMPL_FILES_OF_OLD_TYPES: &[(&str, usize)] =
+    &[("server/event_loop EventLoop", 11), ("node/replication Replication", 13)];
 
 /// Words, and the only files and folders of `src` that may contain them outside of tests.
 const CONFINED: &[(&str, &[&str])] = &[

@@ -59,7 +59,8 @@ pub fn config_set(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 /// Sets all directives or none, and replies.
 pub fn set_directives(ctx: &mut Context<'_>, pairs: &[(&[u8], &[u8])]) -> Result<(), Error> {
-    let caller = Caller { loading: ctx.core.is_loading_any(), local: ctx.client.is_local() };
+    let caller =
+        Caller { loading: ctx.core.snapshots.is_loading_any(), local: ctx.client.is_local() };
     if sharing::is_wanted(ctx) {
         return share(ctx, pairs, caller);
     }
@@ -156,7 +157,13 @@ fn reply_once_applied(ctx: &mut Context<'_>, change: Change, sets_password: bool
 }
 
 pub fn config_resetstat(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.reset_stats();
+    let core = &mut *ctx.core;
+    core.stats.reset();
+    core.keyspace.reset_stats();
+    core.scripts.evicted = 0;
+    core.memory.reset_stats();
+    core.snapshots.reset_stats();
+
     ctx.client.reply.ok();
     Ok(())
 }

@@ -29,7 +29,8 @@ pub fn hotkeys_start(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("hotkey tracking session already in progress"));
     }
     let options = parse_options(ctx.core, ctx.cursor(2))?;
-    ctx.core.stats.hot_keys = Some(Box::new(HotKeys::start(options, ctx.core.moment())));
+    ctx.core.stats.hot_keys =
+        Some(Box::new(HotKeys::start(options, ctx.core.stats.moment(ctx.core.now))));
     ctx.core.stats.renew_triggers();
     ctx.client.reply.ok();
     Ok(())
@@ -120,7 +121,7 @@ fn parse_between(what: &str, arg: &[u8], max: u64) -> Result<u64, Error> {
 
 /// HOTKEYS STOP. The reply is null if no recording runs.
 pub fn hotkeys_stop(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let now = ctx.core.moment();
+    let now = ctx.core.stats.moment(ctx.core.now);
     match ctx.core.stats.hot_keys.as_mut().filter(|hot_keys| hot_keys.is_running()) {
         Some(hot_keys) => {
             hot_keys.stopped = Some(now);
@@ -165,7 +166,7 @@ pub fn hotkeys_get(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 fn totals(hot_keys: &HotKeys, core: &Core) -> Vec<(&'static str, u64)> {
     let HotKeys { options, started, all, selected, sampled, .. } = hot_keys;
-    let end = hot_keys.stopped.unwrap_or(core.moment());
+    let end = hot_keys.stopped.unwrap_or(core.stats.moment(core.now));
     let has_slots = options.slots.is_some();
     let has_samples = has_slots && options.sample_ratio > 1;
     let (user_us, system_us) = (

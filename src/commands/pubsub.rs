@@ -102,7 +102,7 @@ fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
     let receivers = ctx.core.with_clients(|clients, env| {
         clients.publish(env, Some(ctx.client), sharded, channel, message)
     });
-    if sharded && ctx.core.counts_slots() {
+    if sharded && ctx.core.config.counts_slots() {
         let bytes = receivers * command_bytes([&b"smessage"[..], channel, message].into_iter());
         let cost = SlotCost { output_bytes: bytes as u64, ..SlotCost::default() };
         ctx.core.stats.slots.add(Slot::of_key(channel), cost);

@@ -6,7 +6,7 @@ use cluster::sentinel::{Kind, View};
 use cluster::{NoFailover, Node};
 use node::core::Core;
 use node::core::group::asker;
-use node::core::info::Sections;
+use node::core::info::{self, Sections};
 use node::dispatch::declare::*;
 use node::dispatch::{Context, scripts};
 
@@ -172,7 +172,8 @@ pub(super) fn role(ctx: &mut Context<'_>) {
 /// INFO on `sentinel-port`.
 pub(super) fn info(ctx: &mut Context<'_>) {
     let shown = Sections::SERVER | Sections::CLIENTS | Sections::STATS | Sections::CPU;
-    let mut text = ctx.core.info(Sections::parse(ctx.args.iter_from(1)) & shown, Some(ctx.client));
+    let mut text =
+        info::text(ctx.core, Sections::parse(ctx.args.iter_from(1)) & shown, Some(ctx.client));
     let names = ["sentinel", "default", "all", "everything"];
     let is_name = |arg: &[u8]| names.iter().any(|name| arg.eq_ignore_ascii_case(name.as_bytes()));
     if ctx.args.len() == 1 || ctx.args.iter_from(1).any(is_name) {

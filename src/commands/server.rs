@@ -8,7 +8,7 @@ use node::clients::client::ClientFlags;
 use node::clients::client::{Awaited, Deadline};
 use node::core::ShutdownOptions;
 use node::core::Task;
-use node::core::info::Sections;
+use node::core::info::{self, Sections};
 use node::dispatch::declare::*;
 use node::dispatch::{Context, one_server, scripts};
 use node::module::flush_with_definitions;
@@ -100,11 +100,11 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     {
         one_server::forward_info(
             ctx,
-            ctx.core.info(sections - Sections::KEYSPACE, Some(ctx.client)),
+            info::text(ctx.core, sections - Sections::KEYSPACE, Some(ctx.client)),
         );
         return Ok(());
     }
-    let text = ctx.core.info(sections, Some(ctx.client));
+    let text = info::text(ctx.core, sections, Some(ctx.client));
     ctx.client.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }

@@ -25,7 +25,7 @@ const METRICS: [Metric; 4] = [
 
 /// CLUSTER SLOT-STATS SLOTSRANGE first last | ORDERBY metric [LIMIT limit] [ASC | DESC]
 pub fn cluster_slot_stats(ctx: &mut Context<'_>) -> Result<(), Error> {
-    ctx.core.forget_lost_slots();
+    ctx.core.stats.forget_lost_slots(ctx.core.cluster.as_deref());
     let (cluster, core) = (cluster(ctx)?, &*ctx.core);
     let enabled = core.config.cluster_slot_stats_enabled;
     let metrics: Vec<Metric> = METRICS.into_iter().filter(|it| enabled.contains(it.1)).collect();

@@ -171,9 +171,9 @@ mod tests {
     #[test]
     fn each_event_is_listed_and_each_advice_appears_once() {
         let mut core = core("10");
-        core.latency_event("command", 20);
-        core.latency_event("expire-cycle", 30);
-        core.latency_event("command", 9);
+        core.stats.latency_event(&core.config, core.now, "command", 20);
+        core.stats.latency_event(&core.config, core.now, "expire-cycle", 30);
+        core.stats.latency_event(&core.config, core.now, "command", 9);
         let text = report(&core);
         assert!(text.starts_with(INTRODUCTION), "{text}");
         assert!(text.contains(

@@ -20,6 +20,7 @@ use std::hint::black_box;
 use std::ops::Range;
 
 use base::crc64;
+use base::io::net::Address;
 pub use log::{Context, Entry, Log, Reason};
 pub use selector::{Access, DbUse, Demand, Denied, KeyUse, Selector};
 use slab::Slab;
@@ -198,6 +199,11 @@ impl Acl {
     /// Whether the default user needs no password (for `protected-mode`).
     pub fn lacks_password(&self) -> bool {
         self.get(UserId::DEFAULT).is_some_and(|user| user.nopass)
+    }
+
+    /// Whether `protected-mode` refuses a peer that shows neither a secret nor a password.
+    pub fn is_protected_from(&self, config: &Config, peer: &Address) -> bool {
+        config.protected_mode && self.lacks_password() && !peer.is_loopback()
     }
 
     /// Logs a warning if `requirepass` is set, but the default user has other passwords, or none.

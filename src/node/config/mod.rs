@@ -141,6 +141,12 @@ impl Config {
         self.cluster_enabled || self.failover_group.is_some()
     }
 
+    /// Whether commands add their cost to their slots.
+    pub fn counts_slots(&self) -> bool {
+        let metrics = self.cluster_slot_stats_enabled;
+        self.cluster_enabled && metrics.intersects(SlotMetrics::CPU | SlotMetrics::NET)
+    }
+
     /// The value of `databases`, but in a cluster at least that of `cluster-databases`.
     pub fn databases_in_use(&self) -> u32 {
         self.databases.max(if self.cluster_enabled { self.cluster_databases } else { 0 })

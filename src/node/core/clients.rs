@@ -3,6 +3,7 @@
 use base::resp::Encoded;
 use storage::keyspace::Listeners;
 
+use super::access::configure_signing;
 use super::{Actor, Core, Task};
 use crate::acl::{Context, Entry, Reason, UserId};
 use crate::clients::ClientId;
@@ -227,7 +228,7 @@ impl Core {
     /// Code that changes users must call this. See [`Clients::on_users_changed`].
     pub fn users_changed(&mut self, running: Option<&mut Client>, narrowed: &[UserId], ends: bool) {
         self.acl.forget_fingerprint();
-        self.configure_signing();
+        configure_signing(self.cluster.as_deref_mut(), &self.config, &self.acl);
         self.with_clients(|clients, env| clients.on_users_changed(env, running, narrowed, ends));
     }
 

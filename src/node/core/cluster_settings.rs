@@ -1,15 +1,19 @@
-//! Creates the cluster settings from the configuration, and applies changes to them.
+//! Creates the cluster settings from the configuration, and applies changes to them. Gives the
+//! cluster, its autopilot and a failover group the parts of the node that they need.
 
 use std::net::SocketAddr;
 
 use base::io::clock;
 use base::slots::Slot;
-use cluster::autopilot::{self, Autopilot};
+use cluster::autopilot::{self, Activity, Autopilot, Status};
+use cluster::sentinel::View;
 use cluster::{
     Cluster, Copied, Deployment, EndpointType, Env, ForClients, KeyNames, Seed, Settings,
 };
 use storage::keyspace::Free;
 
+use super::access::configure_signing;
+use super::clients::clients_env;
 use super::{Core, Task};
 use crate::config::{ClusterEndpointType, Config, ReplicaKeepData};
 
@@ -160,7 +164,7 @@ impl Core {
         if let Some(autopilot) = &mut self.autopilot {
             autopilot.configure(autopilot_settings(&self.config));
         }
-        self.configure_signing();
+        configure_signing(self.cluster.as_deref_mut(), &self.config, &self.acl);
     }
 
     /// Call this after an operator has set these directives, before their reactions.
@@ -187,6 +191,77 @@ impl Core {
         let (now_ms, copied) = (clock::now_ms(), self.copied());
         let cluster = self.cluster.as_deref_mut()?;
         Some((cluster, Env { now_ms, keys: &self.keyspace, copied }))
+    }
+
+    /// Like [`Core::cluster_and_env`], with the autopilot.
+    pub fn autopilot_and_env(&mut self) -> Option<(&mut Autopilot, &mut Cluster, Env<'_>)> {
+        let (now_ms, copied) = (clock::now_ms(), self.copied());
+        let (autopilot, cluster) = (self.autopilot.as_deref_mut()?, self.cluster.as_deref_mut()?);
+        let env = Env { now_ms, keys: &self.keyspace, copied };
+        Some((autopilot, cluster, env))
+    }
+
+    /// Runs an operation of the autopilot, and then lets the autopilot handle the notices that the
+    /// operation has caused. Returns `None` on a standalone node.
+    pub fn with_autopilot<R>(
+        &mut self,
+        operation: impl FnOnce(&mut Autopilot, &mut Cluster, Env<'_>) -> R,
+    ) -> Option<R> {
+        let (autopilot, cluster, env) = self.autopilot_and_env()?;
+        let result = operation(autopilot, cluster, env);
+        autopilot.take_notices(cluster, env);
+        Some(result)
+    }
+
+    /// Passes the notices of the cluster to the autopilot.
+    #[inline]
+    pub fn notify_autopilot(&mut self) {
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.out.has_notices()) {
+            self.with_autopilot(|_, _, _| ());
+        }
+    }
+
+    #[inline]
+    pub fn has_autopilot_work(&self) -> bool {
+        self.autopilot.as_ref().is_some_and(|autopilot| autopilot.has_work())
+    }
+
+    /// A standalone node has the status "off".
+    pub fn autopilot_status(&self) -> Status {
+        match (&self.autopilot, &self.cluster) {
+            (Some(autopilot), Some(cluster)) => autopilot.status(cluster, clock::now_ms()),
+            _ => Status { activity: Activity::Off, ..Status::default() },
+        }
+    }
+
+    /// The cluster, if it is a failover group.
+    #[inline]
+    pub fn group(&self) -> Option<&Cluster> {
+        self.cluster.as_deref().filter(|cluster| cluster.settings.is_group())
+    }
+
+    pub fn group_view(&self) -> Option<View<'_>> {
+        self.group.view(self.group()?, self.scripts.busy().is_some())
+    }
+
+    /// Call this after the cluster's actions, and before [`Task`]s run. Returns whether this node
+    /// has just dismissed the clients of its time as the primary.
+    #[inline]
+    pub fn follow_group(&mut self) -> bool {
+        self.config.failover_group.is_some() && self.follow_group_now()
+    }
+
+    fn follow_group_now(&mut self) -> bool {
+        if self.ports.sentinel != [0; 2]
+            && let Some(cluster) = &self.cluster
+        {
+            self.group.send_events(cluster, &mut self.clients, clients_env!(self));
+            self.schedule_closes();
+        }
+
+        let group = self.cluster.as_deref().filter(|cluster| cluster.settings.is_group());
+        let is_busy = self.scripts.busy().is_some();
+        self.group.follow_office(group, is_busy, self.now.ms(), &mut self.clients, &mut self.tasks)
     }
 
     /// Adds the new entries of the cluster to the running unit. Returns whether there were any.

@@ -9,9 +9,9 @@ use base::io::clock;
 use cluster::sentinel::{Asker, Contact, Events, View};
 use cluster::{Cluster, Viewer};
 
-use super::{Core, Task};
-use crate::clients::Client;
+use super::Task;
 use crate::clients::client::{Blocked, ClientFlags};
+use crate::clients::{Client, Clients, Env};
 
 /// What the clients of the data ports can expect from this node, in rising order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,91 +45,78 @@ pub fn asker(client: &Client) -> Asker<'_> {
     Asker { viewer: viewer(client), local_ip: host.trim_matches(['[', ']']) }
 }
 
-impl Core {
-    /// The cluster, if it is a failover group.
-    #[inline]
-    pub fn group(&self) -> Option<&Cluster> {
-        self.cluster.as_deref().filter(|cluster| cluster.settings.is_group())
+impl Group {
+    /// Describes the group as a Sentinel would. `is_busy` is whether a script is busy.
+    pub(super) fn view<'a>(&self, group: &'a Cluster, is_busy: bool) -> Option<View<'a>> {
+        let contact = if is_busy { Contact::Busy } else { self.contact };
+        View::new(group, contact, clock::now_ms())
     }
 
-    pub fn group_view(&self) -> Option<View<'_>> {
-        let contact =
-            if self.scripts.busy().is_some() { Contact::Busy } else { self.group.contact };
-        View::new(self.group()?, contact, clock::now_ms())
-    }
-
-    /// Call this after the cluster's actions, and before [`Task`]s run. Returns whether this node
-    /// has just dismissed the clients of its time as the primary.
-    #[inline]
-    pub fn follow_group(&mut self) -> bool {
-        self.config.failover_group.is_some() && {
-            self.send_sentinel_events();
-            self.follow_office()
-        }
-    }
-
-    fn follow_office(&mut self) -> bool {
-        let office = match self.group() {
+    /// Closes clients if they can expect less from this node than in the last turn. Returns whether
+    /// these were the clients of its time as the primary.
+    pub(super) fn follow_office(
+        &mut self,
+        group: Option<&Cluster>,
+        is_busy: bool,
+        now_ms: u64,
+        clients: &mut Clients,
+        tasks: &mut Vec<Task>,
+    ) -> bool {
+        let is_agreed = |cluster| self.view(cluster, is_busy).is_some_and(|view| view.is_agreed());
+        let office = match group {
             Some(cluster) if cluster.group().is_in_office() => Office::Serving,
             Some(cluster) if cluster.me().is_primary() => Office::Suspended,
-            _ if self.group_view().is_some_and(|view| view.is_agreed()) => Office::Replica,
+            Some(cluster) if is_agreed(cluster) => Office::Replica,
             _ => Office::InDoubt,
         };
-        let before = std::mem::replace(&mut self.group.office, office);
+
+        let before = std::mem::replace(&mut self.office, office);
         if office < before {
-            self.dismiss_clients(if before == Office::InDoubt { self.group.agreed_ms } else { 0 });
+            let since_ms = if before == Office::InDoubt { self.agreed_ms } else { 0 };
+            dismiss_clients(clients, tasks, since_ms);
         }
         if office == Office::Replica {
-            self.group.agreed_ms = self.now.ms();
+            self.agreed_ms = now_ms;
         }
         office < before && before >= Office::Suspended
     }
 
-    /// Closes the clients that have connected after `since_ms`, so that they ask a Sentinel again.
-    #[cold]
-    fn dismiss_clients(&mut self, since_ms: u64) {
-        use ClientFlags as Flags;
-        let stays = |client: &Client| {
-            client.is(Flags::SENTINEL | Flags::REPLICA | Flags::PRIMARY | Flags::MONITOR)
-                || client.sees_one_server()
-                || client.created_ms <= since_ms
-                || matches!(client.blocked, Some(Blocked::Shutdown))
-                || client.awaits_view()
-        };
-        let clients = self.clients.in_order(None).filter(|client| !stays(client));
-        let tokens: Vec<usize> = clients.map(|client| client.token).collect();
-        if !tokens.is_empty() {
-            log::info!(
-                "This node does not serve as the primary. Closing clients: {}",
-                tokens.len()
-            );
-        }
-        for token in tokens {
-            let Some(client) = self.clients.get_mut(token) else { continue };
-            // Clients still get the replies to the commands that have run.
-            client.flags |= Flags::CLOSE_AFTER_REPLY;
-            match client.reply.output.pending() {
-                0 => self.tasks.push(Task::Close(client.id)),
-                _ => self.clients.list_for_writing(token),
-            }
+    /// Publishes the changes of the group to the clients of `sentinel-port`.
+    pub(super) fn send_events(&mut self, cluster: &Cluster, clients: &mut Clients, env: &Env<'_>) {
+        let Some(view) = View::new(cluster, self.contact, clock::now_ms()) else { return };
+        self.contact = if view.is_informed { Contact::Kept } else { Contact::Lost };
+
+        for event in self.events.poll(&view) {
+            let message = |client: &Client| event.message(&view, asker(client));
+            clients.publish_to_sentinel_port(env, event.channel.as_bytes(), message);
         }
     }
+}
 
-    fn send_sentinel_events(&mut self) {
-        if self.ports.sentinel == [0; 2] {
-            return;
+/// Closes the clients that have connected after `since_ms`, so that they ask a Sentinel again.
+#[cold]
+fn dismiss_clients(clients: &mut Clients, tasks: &mut Vec<Task>, since_ms: u64) {
+    use ClientFlags as Flags;
+    let stays = |client: &Client| {
+        client.is(Flags::SENTINEL | Flags::REPLICA | Flags::PRIMARY | Flags::MONITOR)
+            || client.sees_one_server()
+            || client.created_ms <= since_ms
+            || matches!(client.blocked, Some(Blocked::Shutdown))
+            || client.awaits_view()
+    };
+    let dismissed = clients.in_order(None).filter(|client| !stays(client));
+    let tokens: Vec<usize> = dismissed.map(|client| client.token).collect();
+    if !tokens.is_empty() {
+        log::info!("This node does not serve as the primary. Closing clients: {}", tokens.len());
+    }
+
+    for token in tokens {
+        let Some(client) = clients.get_mut(token) else { continue };
+        // Clients still get the replies to the commands that have run.
+        client.flags |= Flags::CLOSE_AFTER_REPLY;
+        match client.reply.output.pending() {
+            0 => tasks.push(Task::Close(client.id)),
+            _ => clients.list_for_writing(token),
         }
-        let cluster = self.cluster.as_deref();
-        let Some(view) = cluster.and_then(|it| View::new(it, self.group.contact, clock::now_ms()))
-        else {
-            return;
-        };
-        self.group.contact = if view.is_informed { Contact::Kept } else { Contact::Lost };
-        for event in self.group.events.poll(&view) {
-            let env = super::clients::clients_env!(self);
-            let message = |client: &Client| event.message(&view, asker(client));
-            self.clients.publish_to_sentinel_port(env, event.channel.as_bytes(), message);
-        }
-        self.schedule_closes();
     }
 }

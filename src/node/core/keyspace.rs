@@ -1,5 +1,5 @@
-//! Work on the keys outside of commands: expiry, and the settings that the keyspace gets
-//! from the configuration.
+//! Work on the keys outside of commands: expiry, saves and loads, and the settings that the
+//! keyspace gets from the configuration.
 
 use base::io::budget::Slice;
 use base::io::clock;
@@ -13,6 +13,7 @@ use crate::clients::pause::PauseMode;
 use crate::config::Config;
 use crate::config::MaxmemoryPolicy::{AllkeysLrm, VolatileLrm};
 use crate::memory::eviction_policy;
+use crate::snapshot::{Env, Snapshots};
 
 /// With dynamic-hz, the rate of the cron doubles until each run visits at most this number of
 /// clients (Redis: MAX_CLIENTS_PER_CLOCK_TICK).
@@ -50,6 +51,19 @@ impl Core {
         self.stats.renew_triggers();
     }
 
+    /// Calls a method of [`Snapshots`] that needs an [`Env`].
+    pub fn with_snapshots<R>(&mut self, call: impl FnOnce(&mut Snapshots, Env<'_>) -> R) -> R {
+        let Core { snapshots, config, keyspace, scripts, indexes, cluster, log, now, .. } = self;
+        let cluster = cluster.as_deref().map(|cluster| (cluster, log.end()));
+        call(snapshots, Env { config, keyspace, scripts, indexes, cluster, now: *now })
+    }
+
+    /// Ends a load. Keys expire again.
+    pub fn end_load(&mut self) {
+        self.snapshots.end_load();
+        self.update_expire_mode();
+    }
+
     /// Starts a slow cycle of active expiry. At the end of each turn,
     /// [`Core::expire_between_turns`] continues the work.
     pub fn expire_cycle(&mut self) {
@@ -75,7 +89,9 @@ impl Core {
     /// event loop must not stay busy because of them.
     #[inline]
     pub fn is_expiring(&self) -> bool {
-        self.keyspace.has_expiry_work() && self.expires_actively() && !self.is_loading_any()
+        self.keyspace.has_expiry_work()
+            && self.expires_actively()
+            && !self.snapshots.is_loading_any()
     }
 
     fn expires_actively(&self) -> bool {
@@ -100,7 +116,7 @@ impl Core {
     #[cold]
     fn expire_local_keys(&mut self) {
         let written = self.keyspace.schedule_local_keys();
-        if self.expires_actively() && !self.is_loading_any() {
+        if self.expires_actively() && !self.snapshots.is_loading_any() {
             self.run_own_unit("expire-cycle", None, |core| {
                 core.keyspace.expire_local_keys(written, clock::monotonic_us)
             });
@@ -114,8 +130,18 @@ impl Core {
     pub fn sample_removals(&mut self) {
         if self.config.latency_monitor_threshold > 0 {
             let slowest = self.keyspace.take_slowest_removals();
-            self.latency_event("expire-del", slowest.expired_us / 1000);
-            self.latency_event("eviction-del", slowest.evicted_us / 1000);
+            self.stats.latency_event(
+                &self.config,
+                self.now,
+                "expire-del",
+                slowest.expired_us / 1000,
+            );
+            self.stats.latency_event(
+                &self.config,
+                self.now,
+                "eviction-del",
+                slowest.evicted_us / 1000,
+            );
         }
     }
 }

@@ -174,7 +174,7 @@ impl Core {
         if self.memory.defrag().wait().is_zero() {
             let (is_loading, pages) = (self.is_loading(), &mut self.stats.system.allocator);
             let us = self.memory.step_defrag(&self.config, pages, &mut self.keyspace, is_loading);
-            self.latency_event("active-defrag-cycle", us / 1000);
+            self.stats.latency_event(&self.config, self.now, "active-defrag-cycle", us / 1000);
         }
     }
 

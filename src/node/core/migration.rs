@@ -4,7 +4,7 @@
 use cluster::{LibraryTexts, NodeId};
 use storage::log::Follower;
 
-use super::{Core, Task};
+use super::{Core, Task, propagation};
 use crate::clients::pause::{PauseBy, PauseMode};
 use crate::clients::{Client, ClientId};
 use crate::config::AppendFsync;
@@ -48,7 +48,12 @@ impl Core {
         self.pause_for_exports();
         let has_exports = self.migration.slots.needed_offset().is_some();
         if has_exports != self.log.has_exports() {
-            self.follow_changes(Follower::Exports, has_exports);
+            propagation::set_follower(
+                &mut self.log,
+                &mut self.keyspace,
+                Follower::Exports,
+                has_exports,
+            );
         }
         result
     }

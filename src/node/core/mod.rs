@@ -2,10 +2,11 @@
 //! on it. `server` has the sockets, and provides the input and the time. The files of this folder
 //! connect subjects where a command handler needs that.
 //!
-//! `unit.rs` has the execution units, and `info/` assembles INFO.
+//! `unit.rs` has the execution units. Code that needs only a few subjects takes them as arguments
+//! (`access.rs`, `group.rs`, `propagation.rs`). `info/` assembles INFO, and `report.rs` the reports
+//! for the autopilot.
 
 mod access;
-mod autopilot;
 mod clients;
 pub mod cluster_settings;
 pub mod debug;
@@ -18,8 +19,7 @@ mod memory;
 mod migration;
 mod propagation;
 mod replication;
-mod snapshot;
-mod stats;
+pub mod report;
 pub mod tasks;
 pub mod unit;
 pub mod value_limits;
@@ -35,7 +35,6 @@ use cluster::Cluster;
 use cluster::autopilot::Autopilot;
 pub use lifecycle::{Lifecycle, ShutdownOptions};
 use scripting::Scripts;
-pub use stats::LATENCY_NANOS_MIN;
 use storage::keyspace::{Keyspace, Sharding};
 use storage::log::Log;
 pub use tasks::Task;
@@ -217,6 +216,18 @@ impl Core {
     #[inline]
     pub fn has_whole_data(&self) -> bool {
         self.scripts.running.is_none() && !self.lifecycle.has_ended()
+    }
+
+    /// Whether most commands get the error LOADING.
+    #[inline]
+    pub fn is_loading(&self) -> bool {
+        self.snapshots.is_loading()
+    }
+
+    /// Whether a load is running or has failed. Then the node does not replace its files by itself,
+    /// because they have more data than the keyspace.
+    pub fn lacks_data(&self) -> bool {
+        self.is_loading() || self.replication.lacks_data()
     }
 
     /// Returns the full name of a command (`config|get`).

@@ -5,7 +5,7 @@ use storage::keyspace::ExpireMode;
 use storage::log::{Follower, Position};
 
 use super::group::asker;
-use super::{Core, Task};
+use super::{Core, Task, propagation};
 use crate::clients::client::{Acks, Client, ClientFlags};
 use crate::config::ReplicaOf;
 use crate::replication::NewRole;
@@ -140,7 +140,7 @@ impl Core {
     pub fn continue_history(&mut self, position: Position, db: usize) {
         self.log.reset(position.offset);
         self.replication.continue_history(position, db, self.now.ms());
-        self.follow_changes(Follower::Replicas, true);
+        propagation::set_follower(&mut self.log, &mut self.keyspace, Follower::Replicas, true);
     }
 
     /// Frees the part of the log that the replicas, the backlog and the append-only file no longer

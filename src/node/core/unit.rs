@@ -15,9 +15,11 @@ use std::sync::atomic::{AtomicPtr, Ordering::Relaxed};
 use base::io::clock;
 use base::resp::Args;
 use base::slots::Slot;
+use storage::keyspace::Free;
+use storage::keyspace::deletions::Deletion;
 use storage::log::Targets;
 
-use super::{Core, Now, Task};
+use super::{Core, Now, Task, propagation};
 use crate::clients::Client;
 
 #[derive(Debug)]
@@ -134,6 +136,45 @@ impl Core {
         }
     }
 
+    /// Moves the changes of an ended unit to the log. With `whole`, MULTI and EXEC enclose several
+    /// commands. Returns whether the log has grown. On a replica, only the append-only file gets
+    /// the changes.
+    pub(super) fn commit_effects(&mut self, whole: bool) -> bool {
+        self.propagate_deletions();
+        if let Some(db) = self.replication.stream_db()
+            && self.log.is_copy()
+        {
+            self.log.commit_file_only(db);
+            return false;
+        }
+        self.log.commit(whole)
+    }
+
+    /// Adds deletions to the running unit for the keys and fields that the keyspace has removed
+    /// since the last call.
+    #[inline]
+    pub fn propagate_deletions(&mut self) {
+        if self.keyspace.has_deletions() {
+            propagation::log_deletions(&mut self.log, &mut self.keyspace, &mut self.durability);
+        }
+    }
+
+    /// Logs the deletion of a key as a unit of its own. Call this when the loader skips an expired
+    /// key.
+    pub fn log_expired(&mut self, db: usize, key: &[u8]) {
+        if self.log.is_wanted() {
+            let free = Free::lazily_if(self.config.lazyfree_lazy_expire);
+            let deletion = Deletion { db, key: key.into(), fields: Vec::new(), free };
+            propagation::log_deletion(
+                &mut self.log,
+                &self.keyspace,
+                &mut self.durability,
+                &deletion,
+            );
+            self.commit_effects(false);
+        }
+    }
+
     /// Whether another node has replaced this primary during a busy script of the running unit.
     #[inline]
     pub fn is_replaced_while_busy(&self) -> bool {
@@ -165,7 +206,12 @@ impl Core {
         let started_us = (self.config.latency_monitor_threshold > 0).then(clock::monotonic_us);
         let result = work(self);
         if let Some(started_us) = started_us {
-            self.latency_event(event, clock::monotonic_us().saturating_sub(started_us) / 1000);
+            self.stats.latency_event(
+                &self.config,
+                self.now,
+                event,
+                clock::monotonic_us().saturating_sub(started_us) / 1000,
+            );
         }
         self.announce_changes(waiting.as_deref_mut());
         // Each deletion is independent, so MULTI and EXEC do not enclose them in the log.

@@ -1,11 +1,13 @@
 //! The limits of compact encodings, from the configuration. Commands, RESTORE and the loading of
-//! files use them.
+//! files use them. The other options for loading a file are here, too.
 
+use storage::rdb::dump::Checksum;
 use storage::rdb::{Family, ReadLimits};
 use storage::value::{hash, list, set, stream, zset};
 
 use super::Core;
-use crate::config::RdbVersionCheck;
+use crate::config::{RdbVersionCheck, SanitizeDumpPayload};
+use crate::snapshot::LoadOptions;
 
 /// Returns the size limits for the nodes of lists.
 #[inline]
@@ -76,5 +78,18 @@ pub fn of_reading(core: &Core, string_bytes_max: usize, repeats: bool) -> ReadLi
         list: of_lists(core),
         zset: of_zsets(core),
         window: idempotency_window(core),
+    }
+}
+
+/// The options for loading a complete file.
+pub fn load_options(core: &Core) -> LoadOptions {
+    let repeats = core.config.sanitize_dump_payload != SanitizeDumpPayload::Yes;
+    LoadOptions {
+        limits: of_reading(core, usize::MAX, repeats),
+        verifies_checksum: core.config.rdbchecksum
+            && core.debug.payload_checksum == Checksum::Verified,
+        keeps_expired: core.is_replica() || core.quorum().is_required(),
+        replaces: false,
+        arrives: false,
     }
 }

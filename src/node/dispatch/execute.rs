@@ -19,8 +19,9 @@ use crate::clients::Client;
 use crate::clients::client::{Blocked, ClientFlags};
 use crate::config::PropagationErrorBehavior;
 use crate::core::ShutdownOptions;
-use crate::core::{Actor, Core, LATENCY_NANOS_MIN, Unit};
+use crate::core::{Actor, Core, Unit};
 use crate::observe::command_log::REDACTED;
+use crate::observe::stats::LATENCY_NANOS_MIN;
 use crate::replication::FailedCommand;
 
 /// A request with its command and the hash of its first key.
@@ -375,7 +376,7 @@ fn observe(
         measure::record(core, client, unit, entry, request.args, run_stats);
     }
     note_latency(core, unit, entry, run_stats.nanos);
-    core.update_triggers();
+    core.stats.update_triggers(&core.config, core.clients.has_monitors());
     core.laps.pause();
 }
 
@@ -530,7 +531,7 @@ pub(super) fn note_latency(core: &mut Core, unit: &Unit, entry: &Registered, nan
 fn latency_event(core: &mut Core, unit: &Unit, entry: &Registered, nanos: u64) {
     let is_fast = entry.command.flags.contains(Flags::FAST);
     let event = if is_fast { "fast-command" } else { "command" };
-    core.latency_event(event, nanos / 1_000_000);
+    core.stats.latency_event(&core.config, core.now, event, nanos / 1_000_000);
     // The clock is updated only after a whole request (`Actor::Client`). Commands inside EXEC or a
     // script have another actor, and must all see the same time.
     if unit.actor == Actor::Client {

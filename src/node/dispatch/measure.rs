@@ -11,7 +11,7 @@ use super::keyspec::{self, Search, keys_of};
 use super::registry::Registered;
 use crate::clients::Client;
 use crate::core::{Actor, Core, Unit};
-use crate::observe::command_log::LogKind;
+use crate::observe::command_log::{self, LogEntry, LogKind};
 use crate::observe::hot_keys::{Cost, HotKeys};
 use crate::observe::slot_stats::SlotCost;
 
@@ -36,7 +36,7 @@ pub(super) fn record(
             (LogKind::LargeRequest, cost.input_bytes),
             (LogKind::LargeReply, cost.output_bytes),
         ] {
-            core.log_command(kind, figure, unit, client, args);
+            log_command(core, kind, figure, unit, client, args);
         }
     }
     let sharding = core.keyspace.sharding();
@@ -44,7 +44,7 @@ pub(super) fn record(
         let key = args.at(keyspec::routed(entry.command, args).next()?);
         Some((sharding.slot_of(client.db, key), key))
     };
-    if core.counts_slots() {
+    if core.config.counts_slots() {
         let has_changed = core.keyspace.dirty != run_stats.dirty_before;
         let output_bytes = cost.output_bytes + replicated_bytes(core, has_changed, input_bytes);
         let slot = first_key().map(|(slot, _)| slot);
@@ -112,4 +112,38 @@ fn add_to_keys(core: &mut Core, db: usize, entry: &Registered, args: Args<'_>, c
         let names: Vec<&[u8]> = keys.iter().map(|key| args.at(key.index)).collect();
         hot_keys.add(core.keyspace.sharding().slot_of(db, names[0]), &names, cost, &mut core.rng);
     }
+}
+
+/// Adds a command that began at about `now` to a log, if `figure` reaches the log's threshold.
+fn log_command(
+    core: &mut Core,
+    kind: LogKind,
+    figure: u64,
+    unit: &Unit,
+    client: &Client,
+    args: Args<'_>,
+) {
+    if figure < kind.threshold(&core.config) {
+        return;
+    }
+
+    let mut ended_us = core.now.unix_us;
+    if kind == LogKind::Slow {
+        ended_us += figure;
+        let slow = &mut core.stats.slow_commands;
+        (slow.count, slow.total_us) = (slow.count + 1, slow.total_us + figure);
+        slow.longest_us = slow.longest_us.max(figure);
+    }
+
+    // Redis runs the commands of scripts as a client without a connection.
+    let by_script = matches!(unit.actor, Actor::Script(_));
+    let entry = LogEntry {
+        id: 0,
+        unix_seconds: ended_us / 1_000_000,
+        figure,
+        args: command_log::shorten(args, &core.config, |index| unit.redacted.contains(index)),
+        peer: if by_script { "?:0".into() } else { client.origin().into() },
+        name: if by_script { Box::default() } else { client.name.clone().unwrap_or_default() },
+    };
+    core.stats.command_log_mut(kind).push(entry, kind.entries_max(&core.config));
 }

@@ -1,7 +1,7 @@
 //! What a node records about itself. [`Stats`] owns all of it, and has no states: any code may
 //! count an event, and no rule about data depends on a figure.
 //!
-//! - `stats`: the counters, also those of each command and each error code
+//! - `stats`: the counters, also those of each command and each error code, and the triggers
 //! - `durations`: the histogram of a command's durations
 //! - `rates`: rates per second and recent maxima
 //! - `command_log`, `latency`: the logs of slow and large commands, and the latency monitor

@@ -3,18 +3,30 @@
 use std::collections::BTreeMap;
 
 use base::CommandId;
+use base::io::clock::{self, Now};
 use base::limits::ERROR_CODES_MAX;
 use base::resp::Error;
+use cluster::Cluster;
+use cluster::autopilot::TopKeys;
+use storage::keyspace::Keyspace;
 
 use super::command_log::{CommandLog, LogKind};
 use super::durations::Durations;
-use super::hot_keys::HotKeys;
+use super::hot_keys::{HotKeys, Moment};
 use super::latency::LatencyMonitor;
 use super::rates::{BufferPeak, Rates, RecentPeaks};
 use super::slot_stats::SlotStats;
 use super::slot_usage::SlotUsage;
 use super::system::System;
 use super::top_keys::KeyWatch;
+use crate::config::Config;
+use crate::module::DerivedIndexes;
+
+/// The latency monitor counts in milliseconds, so it ignores shorter commands.
+pub const LATENCY_NANOS_MIN: u64 = 1_000_000;
+/// A request that a script builds has no headers, so its memory is smaller than its size in the
+/// protocol. The trigger for sizes leaves this many bytes and half of the threshold for them.
+const HEADERS_BYTES: u64 = 4096;
 
 #[derive(Clone, Debug, Default)]
 pub struct CommandStats {
@@ -165,6 +177,81 @@ impl Stats {
     /// the triggers again.
     pub fn renew_triggers(&mut self) {
         self.triggers = Triggers::default();
+    }
+
+    /// Computes which commands must be recorded from now on.
+    pub fn update_triggers(&mut self, config: &Config, has_monitors: bool) {
+        let finds_hot_keys = self.hot_keys.as_deref().is_some_and(HotKeys::is_running);
+        let samples = self.slot_usage.as_ref().is_some_and(SlotUsage::wants_samples);
+        if finds_hot_keys || samples || config.counts_slots() || has_monitors {
+            return self.renew_triggers();
+        }
+
+        let threshold = |kind: LogKind| kind.threshold(config);
+        let bytes = threshold(LogKind::LargeRequest).min(threshold(LogKind::LargeReply));
+        self.triggers = Triggers {
+            nanos: threshold(LogKind::Slow).saturating_mul(1000).min(LATENCY_NANOS_MIN),
+            bytes: (bytes / 2).saturating_sub(HEADERS_BYTES) as usize,
+        };
+    }
+
+    /// Reports an event that began at about `now` to the latency monitor.
+    pub fn latency_event(&mut self, config: &Config, now: Now, event: &'static str, ms: u64) {
+        self.latency.record(config, now.unix_ms(), event, ms);
+    }
+
+    /// The CPU time is that of the cron's last sample.
+    pub fn moment(&self, now: Now) -> Moment {
+        Moment { at_ms: now.ms(), cpu: self.system.cpu }
+    }
+
+    /// Ends a recording of hot keys whose duration has passed.
+    pub fn poll_hot_keys(&mut self, now: Now) {
+        let moment = self.moment(now);
+        if let Some(hot_keys) = &mut self.hot_keys {
+            hot_keys.poll(moment);
+        }
+    }
+
+    /// Resets the statistics of the slots that this shard does not own.
+    pub fn forget_lost_slots(&mut self, cluster: Option<&Cluster>) {
+        if let Some(cluster) = cluster {
+            self.slots.retain(|slot| cluster.router().is_in_shard(slot));
+        }
+    }
+
+    /// Returns the top keys that are known so far, and keeps watching for them.
+    pub fn ask_top_keys(&mut self, now_ms: u64) -> TopKeys {
+        let watch = self.key_watch.get_or_insert_default();
+        watch.ask(&mut self.slot_usage, self.commands_processed, now_ms)
+    }
+
+    /// Begins to measure the usage of the slots, unless a measurement has begun within the last
+    /// `age_ms`.
+    pub fn request_slot_usage(&mut self, age_ms: u64, is_urgent: bool, now_ms: u64) {
+        /// Two questions about the same moment differ by their delay on the way.
+        const SLACK_MS: u64 = 200;
+
+        let age_ms_max = age_ms.saturating_add(age_ms / 8).saturating_add(SLACK_MS);
+        self.slot_usage.take_if(|usage| now_ms - usage.began_ms > age_ms_max);
+
+        let usage = self
+            .slot_usage
+            .get_or_insert_with(|| SlotUsage::begin(self.commands_processed, now_ms));
+        usage.is_urgent |= is_urgent;
+    }
+
+    /// Continues the measurement of the slots, and the search for the top keys.
+    pub fn step_measurements(&mut self, keyspace: &Keyspace, indexes: &DerivedIndexes) {
+        if let Some(usage) = self.slot_usage.as_mut().filter(|usage| !usage.is_complete()) {
+            usage.step(keyspace, indexes, self.commands_processed, clock::now_ms());
+            self.renew_triggers();
+        }
+
+        self.key_watch.take_if(|watch| watch.is_over(clock::now_ms()));
+        if let Some(watch) = &mut self.key_watch {
+            watch.step(keyspace, clock::now_ms());
+        }
     }
 
     pub fn command_log(&self, kind: LogKind) -> &CommandLog {

@@ -123,6 +123,11 @@ impl Snapshots {
         matches!(self.load, Load::Blocking | Load::RdbFile(_))
     }
 
+    /// Whether data is being loaded, even if clients can still use the old data.
+    pub fn is_loading_any(&self) -> bool {
+        self.load_progress().is_some()
+    }
+
     /// Whether a load runs while clients read the old data (INFO: `async_loading`).
     pub fn is_loading_async(&self) -> bool {
         matches!(self.load, Load::Async)

@@ -38,7 +38,7 @@ use cluster::{Action, Cluster, LinkId, MigrationId, Urgency};
 use node::clients::pause::{PauseBy, PauseMode};
 use node::clients::preauth::PreAuth;
 use node::config::{ClusterSaveBehavior, ReplicaOf};
-use node::core::{Core, Lifecycle, Task};
+use node::core::{Core, Lifecycle, Task, report};
 use node::replication::NewRole;
 pub use start::SavedState;
 
@@ -200,7 +200,9 @@ impl Bus {
         if let Some((cluster, env)) = core.cluster_and_env() {
             cluster.cron(env);
         }
-        core.autopilot_cron();
+        let has_functions = core.scripts.libraries().is_some_and(|all| all.counts().0 > 0);
+        core.with_autopilot(|it, cluster, env| it.cron(has_functions, cluster, env));
+        core.stats.step_measurements(&core.keyspace, &core.indexes);
         self.carry_out(core);
     }
 
@@ -259,7 +261,7 @@ impl Bus {
 
     fn admit(&mut self, new: Arrival, core: &mut Core) {
         let mut ways = core.certificates.for_bus().to_vec();
-        if core.is_protected_from(&new.peer) {
+        if core.acl.is_protected_from(&core.config, &new.peer) {
             ways.retain(|way| !way.is_plain());
         }
         let Some((cluster, env)) = core.cluster_and_env() else { return };
@@ -427,7 +429,12 @@ impl Bus {
                 self.lookups.push((name, None));
                 self.poll_lookups(core);
             }
-            autopilot::Action::Report { to, question } => core.report_to(to, question),
+            autopilot::Action::Report { to, question } => {
+                let facts = report::facts(core, question);
+                core.with_autopilot(|it, cluster, env| {
+                    it.report(to, question, facts, cluster, env)
+                });
+            }
             autopilot::Action::MoveSlots { target, slots } => {
                 let id = MigrationId::random(&mut core.rng);
                 core.with_migrations(|it, env| it.begin_planned(id, target, slots, env));

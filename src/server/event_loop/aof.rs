@@ -59,7 +59,7 @@ pub(super) fn feed(core: &mut Core, waker: &Waker, connections: &Connections) {
 /// Reports the durations of the last writes and syncs to the latency monitor.
 pub(super) fn report_latencies(core: &mut Core) {
     for (event, ms) in core.aof.take_latencies(core.snapshots.purpose().is_some()) {
-        core.latency_event(event, ms);
+        core.stats.latency_event(&core.config, core.now, event, ms);
     }
 }
 

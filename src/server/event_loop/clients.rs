@@ -198,7 +198,7 @@ impl EventLoop {
             let in_cluster = core.config.cluster_enabled;
             return refuse(new, if in_cluster { MAX_CONNECTIONS } else { MAX_CLIENTS });
         }
-        if core.is_protected_from(&new.peer) {
+        if core.acl.is_protected_from(&core.config, &new.peer) {
             core.stats.connections_rejected += 1;
             return refuse(new, PROTECTED);
         }

@@ -9,7 +9,7 @@ use base::limits::FREE_PAGES_KEPT_MS;
 use node::clients::Client;
 use node::clients::client::Blocked;
 use node::config::Apply;
-use node::core::Core;
+use node::core::{Core, report};
 use node::dispatch::blocked;
 use node::observe::rates::BufferPeak;
 use node::replication::Replication;
@@ -116,8 +116,8 @@ impl EventLoop {
         core.memory.update_peak(core.now.unix_s());
         if self.cron.every(Duration::from_millis(100)) {
             self.process.sample_system_if_used(core, &self.cron);
-            core.poll_hot_keys();
-            core.watch_troubles();
+            core.stats.poll_hot_keys(core.now);
+            report::watch_troubles(core);
             core.stats.sample_rates(clock::monotonic_us(), core.now.seconds());
             self.process.keep_spare_descriptor();
         }
@@ -130,7 +130,7 @@ impl EventLoop {
             self.handshakes.time_out(core);
             core.clients.preauth_mut().age_peaks();
             core.memory.poll_draining_sockets();
-            core.forget_lost_slots();
+            core.stats.forget_lost_slots(core.cluster.as_deref());
             core.certificates
                 .renew(&core.config.tls_settings(), core.config.tls_auto_reload_interval);
             self.http.cron();

@@ -11,6 +11,7 @@ use base::resp::Error;
 use node::aof::commands::Commands;
 use node::aof::{Aof, Load, Next, Reload, Replayed};
 use node::clients::{Client, ClientId};
+use node::core::value_limits::load_options;
 use node::core::{Core, Lifecycle, tasks};
 use node::dispatch::execute::{self, Request};
 use node::dispatch::foreign;
@@ -31,7 +32,7 @@ impl EventLoop {
         if core.config.appendonly && self.begin_aof_load(core, None)? {
             return Ok(());
         }
-        let options = core.load_options();
+        let options = load_options(core);
         match core.with_snapshots(|snapshots, env| snapshots.open_rdb_file(options, env))? {
             true => self.poll_load(core),
             false => self.on_rdb_file_loaded(core),
@@ -108,7 +109,7 @@ impl EventLoop {
 
     /// Begins a load, and loads the first slice. Returns false if there are no files.
     fn begin_aof_load(&mut self, core: &mut Core, reload: Option<Reload>) -> io::Result<bool> {
-        let options = core.load_options();
+        let options = load_options(core);
         let has_begun =
             with_aof(core, &self.waker, |aof, env| aof.begin_load(options, reload, env))?;
         self.poll_aof_load(core).map(|()| has_begun)
@@ -224,7 +225,7 @@ fn load_again(core: &mut Core, how: tasks::Reload) -> io::Result<()> {
     for index in core.indexes.iter_mut() {
         index.restart_backfill();
     }
-    let options = LoadOptions { replaces: how.merge, ..core.load_options() };
+    let options = LoadOptions { replaces: how.merge, ..load_options(core) };
     let slice = core.with_snapshots(|snapshots, env| snapshots.reload(options, env))?;
     on_file_slice(core, slice);
     Ok(())

@@ -10,6 +10,7 @@ use base::resp::Args;
 use base::resp::request::Batch;
 use node::clients::client::{Blocked, ClientFlags};
 use node::core::Core;
+use node::core::value_limits::load_options;
 use node::dispatch::execute;
 use node::replication::{AckReason, Connected, Replication};
 use storage::keyspace::ExpireMode;
@@ -38,7 +39,7 @@ impl EventLoop {
             if let Some(connected) = self.replicate(core, Replication::poll_handshake) {
                 self.add_primary(core, connected);
             }
-            let options = core.load_options();
+            let options = load_options(core);
             self.replicate(core, |it, env| it.poll_full_sync(options, env));
         } else if core.replication.owes_confirmation() {
             self.replicate(core, |it, env| it.acknowledge(AckReason::Progress, env));

@@ -8,6 +8,7 @@ use node::clients::ClientId;
 use node::clients::client::{Awaited, Blocked, Client, ClientFlags};
 use node::clients::pause::PauseBy;
 use node::core::Core;
+use node::core::value_limits::load_options;
 use node::dispatch::blocked::{self, End};
 use node::replication::{Action, Env, PsyncRequest, Replication, Round};
 
@@ -76,7 +77,7 @@ impl EventLoop {
             Action::UpdateExpiry => core.update_expire_mode(),
             Action::StopAofAndLoad => {
                 with_aof(core, &self.waker, Aof::switch_off);
-                let options = core.load_options();
+                let options = load_options(core);
                 self.replicate(core, |it, env| it.begin_load(options, env));
             }
             Action::ForgetChanges => forget_changes(core),

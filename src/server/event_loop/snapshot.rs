@@ -1,5 +1,6 @@
 //! Starts saves, and reports the end of a snapshot to the subject that has asked for it.
 
+use std::io;
 use std::sync::atomic::AtomicBool;
 
 use base::resp::Error;
@@ -68,7 +69,7 @@ impl EventLoop {
             return;
         }
         self.replicate(core, Replication::start_wanted_snapshot);
-        let origin = core.snapshot_origin();
+        let origin = core.replication.snapshot_origin(&core.log);
         core.with_snapshots(|snapshots, env| snapshots.start_scheduled(origin, env));
     }
 
@@ -80,7 +81,7 @@ impl EventLoop {
         {
             log::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
             // A later cron tries again.
-            let _ = core.start_snapshot(Purpose::Save);
+            let _ = start_save(core);
         }
         self.start_wanted_save(core);
         let is_awaited = core.replication.awaits_snapshot()
@@ -92,8 +93,14 @@ impl EventLoop {
 
 /// Writes the RDB file while the loop waits. See [`node::snapshot::Snapshots::save`].
 pub(super) fn save(core: &mut Core, stop: Option<&AtomicBool>) -> bool {
-    let origin = core.snapshot_origin();
+    let origin = core.replication.snapshot_origin(&core.log);
     core.with_snapshots(|snapshots, env| snapshots.save(origin, stop, env))
+}
+
+/// Starts a background save. See [`node::snapshot::Snapshots::start`].
+fn start_save(core: &mut Core) -> io::Result<()> {
+    let origin = core.replication.snapshot_origin(&core.log);
+    core.with_snapshots(|snapshots, env| snapshots.start(Purpose::Save, origin, env))
 }
 
 /// SAVE
@@ -104,7 +111,7 @@ pub(super) fn save_command(core: &mut Core, client: ClientId) {
 
 /// BGSAVE
 pub(super) fn bgsave_command(core: &mut Core, client: ClientId) {
-    let started = core.start_snapshot(Purpose::Save);
+    let started = start_save(core);
     let outcome = started.map(|()| "Background saving started").map_err(|_| save_error());
     reply(core, Some(client), outcome);
 }

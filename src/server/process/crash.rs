@@ -33,7 +33,7 @@ use nix::sys::signal::{self, SaFlags, SigAction, SigHandler, SigSet, Signal};
 use node::clients::Client;
 use node::config::version::REDIS_VERSION;
 use node::config::{Config, debug_lines};
-use node::core::info::Sections;
+use node::core::info::{self, Sections};
 use node::core::{Core, Unit};
 
 /// The signals that report a fault of the process.
@@ -194,7 +194,7 @@ impl Report {
         // end. At the end, `client` is set to null.
         let running = unsafe { client.as_ref().map(|client| (client, &*args, &*unit)) };
         self.title("INFO OUTPUT");
-        self.raw(core.info(Sections::ALL, running.map(|(client, ..)| client)));
+        self.raw(info::text(core, Sections::ALL, running.map(|(client, ..)| client)));
         self.title("CLIENT LIST OUTPUT");
         for client in core.clients.in_order(running.map(|(client, ..)| client)) {
             self.raw(format_args!("{}\n", core.client_for_log(client)));

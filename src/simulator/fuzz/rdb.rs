@@ -5,6 +5,7 @@ use std::io;
 
 use base::crc64;
 use base::text::from_hex;
+use node::core::value_limits::load_options;
 use node::snapshot::{LoadError, LoadOptions, Loaded, Loader};
 use storage::rdb::{VERSION, check};
 
@@ -59,7 +60,7 @@ pub fn restore(input: &[u8]) -> bool {
 /// The input is a file without its checksum.
 pub fn rdb(input: &[u8]) -> bool {
     let (mut bench, file) = (Bench::new(), &with_checksum(input)[..]);
-    let options = LoadOptions { replaces: true, ..bench.core.load_options() };
+    let options = LoadOptions { replaces: true, ..load_options(&bench.core) };
     let loaded = with_bounded_memory(input, || {
         bench.core.with_snapshots(|snapshots, mut env| {
             snapshots.begin_load(file.len() as u64, false, &mut env);

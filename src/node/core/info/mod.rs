@@ -118,39 +118,40 @@ impl Sections {
     }
 }
 
-impl Core {
-    /// Returns the text of the given sections. `running` is the client whose command runs, if any.
-    pub fn info(&self, sections: Sections, running: Option<&Client>) -> String {
-        let sentinel = running.filter(|client| client.is(ClientFlags::SENTINEL));
-        let index = |client: &Client| usize::from(client.is(ClientFlags::TLS));
-        let sentinel_port = sentinel.map(|it| self.ports.sentinel[index(it)]);
-        let standalone = running.filter(|client| client.sees_one_server());
-        let standalone_port = standalone.map(|it| self.ports.standalone[index(it)]);
-        let mut totals = Totals { sentinel_port, standalone_port, ..Totals::default() };
-        if sections.contains(Sections::MEMORY) {
-            totals.usage = self.usage_with_dbs(running);
-        }
-        let mut text = String::with_capacity(TEXT_BYTES);
-        let mut fields = Fields::default();
-        for (_, title, fill) in sections.selected() {
-            text.extend([if text.is_empty() { "# " } else { "\r\n# " }, title, "\r\n"]);
-            fill(self, &totals, &mut fields);
-            fields.drain_into(&mut text);
-        }
-        text
+/// Returns the text of the given sections. `running` is the client whose command runs, if any.
+pub fn text(core: &Core, sections: Sections, running: Option<&Client>) -> String {
+    let sentinel = running.filter(|client| client.is(ClientFlags::SENTINEL));
+    let index = |client: &Client| usize::from(client.is(ClientFlags::TLS));
+    let sentinel_port = sentinel.map(|it| core.ports.sentinel[index(it)]);
+    let standalone = running.filter(|client| client.sees_one_server());
+    let standalone_port = standalone.map(|it| core.ports.standalone[index(it)]);
+    let mut totals = Totals { sentinel_port, standalone_port, ..Totals::default() };
+    if sections.contains(Sections::MEMORY) {
+        totals.usage = usage_with_dbs(core, running);
     }
 
-    /// Returns the fields of the given sections.
-    pub fn info_fields(&self, sections: Sections) -> Fields {
-        let totals = Totals { usage: self.usage_with_dbs(None), ..Totals::default() };
-        let mut fields = Fields::default();
-        sections.selected().for_each(|(_, _, fill)| fill(self, &totals, &mut fields));
-        fields
+    let mut text = String::with_capacity(TEXT_BYTES);
+    let mut fields = Fields::default();
+    for (_, title, fill) in sections.selected() {
+        text.extend([if text.is_empty() { "# " } else { "\r\n# " }, title, "\r\n"]);
+        fill(core, &totals, &mut fields);
+        fields.drain_into(&mut text);
     }
+    text
+}
 
-    fn usage_with_dbs(&self, running: Option<&Client>) -> MemoryUsage {
-        self.memory_usage(self.clients.memory(running), self.memory.dbs(&self.keyspace))
+/// Returns the fields of the given sections.
+pub fn fields(core: &Core, sections: Sections) -> Fields {
+    let totals = Totals { usage: usage_with_dbs(core, None), ..Totals::default() };
+    let mut fields = Fields::default();
+    for (_, _, fill) in sections.selected() {
+        fill(core, &totals, &mut fields);
     }
+    fields
+}
+
+fn usage_with_dbs(core: &Core, running: Option<&Client>) -> MemoryUsage {
+    core.memory_usage(core.clients.memory(running), core.memory.dbs(&core.keyspace))
 }
 
 #[cfg(test)]
@@ -179,7 +180,7 @@ mod tests {
     #[test]
     fn sections_are_separated_by_a_blank_line() {
         let core = Core::new(Default::default(), Vec::new(), Default::default());
-        let text = core.info(Sections::MODULES | Sections::CLUSTER, None);
+        let text = text(&core, Sections::MODULES | Sections::CLUSTER, None);
         assert_eq!(text, "# Modules\r\n\r\n# Cluster\r\ncluster_enabled:0\r\n");
     }
 }

@@ -8,7 +8,7 @@ mod replication;
 use arrayvec::ArrayString;
 use cluster::autopilot::Activity;
 use node::core::Core;
-use node::core::info::{Sections, cluster_fields};
+use node::core::info::{self, Sections, cluster_fields};
 use node::observe::command_log::LogKind;
 use node::observe::fields::Fields;
 use node::observe::sheet::{Kind, Sheet, count, field, text_of};
@@ -32,7 +32,8 @@ pub(super) fn response(visitor: &Visitor<'_>, is_openmetrics: bool) -> Response 
 /// that returns this figure.
 pub fn text(core: &Core, is_openmetrics: bool, may_run: &dyn Fn(&str) -> bool) -> Vec<u8> {
     // Errors and percentiles come from `Stats`, because INFO shows them with less detail.
-    let fields = core.info_fields(Sections::all() - Sections::ERRORSTATS - Sections::LATENCYSTATS);
+    let fields =
+        info::fields(core, Sections::all() - Sections::ERRORSTATS - Sections::LATENCYSTATS);
     let mut sheet = Sheet::new(is_openmetrics);
     sheet.single("up", Kind::Gauge, "Whether the node answers", 1);
     let started_s = core.identity.started.unix_s();
