@@ -93,7 +93,7 @@ impl<'a> Visitor<'a> {
 fn find_command<'a>(table: &'a Table, args: &OwnedArgs) -> Option<&'a Registered> {
     let entry = table.lookup(args.args())?;
     let declared = entry.full_name.split('|').next()?;
-    (declared.as_bytes() == args.args().at(0)).then_some(entry)
+    declared.as_bytes().eq_ignore_ascii_case(args.args().at(0)).then_some(entry)
 }
 
 /// Refuses everybody if clients need more than a TCP connection and a password: a certificate, or
