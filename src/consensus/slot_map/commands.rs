@@ -32,6 +32,17 @@ pub enum Command<Id> {
     SetNode(Id),
 }
 
+/// Why a node has keys that the log of its present shard does not explain (invariant 12).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Leftovers<Id> {
+    /// The node was a replica in that shard, and has won an election in its present shard before it
+    /// could synchronize there. Only the keys in the slots of that shard are known to be copies.
+    ReplicatedFrom(Id),
+    /// The node has given up its keys by leaving a shard or by CLUSTER RESET, but they are still in
+    /// memory, or have come back from data files that are older than nodes.conf.
+    Abandoned,
+}
+
 /// A command has changed nothing, because of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Refusal {

@@ -70,6 +70,10 @@
 //!     only takes whose `forces` is its own config epoch, and raises the smaller of the two
 //!     numbers. So the map ranks all claims as Redis does. Invariants 1 to 10 hold all the time,
 //!     and nothing has to change when the last foreign node is forgotten.
+//! 12. **Leftovers.** A node that changes its shard may still have keys of the former one. It
+//!     discards such [`Leftovers`] before it leads, because they would otherwise reappear when
+//!     their slot moves here. It never discards keys that a record of its present shard explains,
+//!     nor keys in a slot of that shard, because these may be the only copy.
 //!
 //! # What the caller guarantees
 //!
@@ -110,7 +114,7 @@ mod slot;
 use std::collections::BTreeMap;
 use std::mem::take;
 
-pub use self::commands::{Command, Reason, Refusal};
+pub use self::commands::{Command, Leftovers, Reason, Refusal};
 pub use self::formats::{
     Answer, End, Entry, Gossip, Keys, Kind, Message, Question, Record, Saved, Terms, Version, View,
 };
@@ -417,6 +421,17 @@ impl<Id: Copy + Ord> SlotMap<Id> {
         self.update(&Slots::all(), |slot, ()| (slot.view, slot.record) = (None, Record::EMPTY));
         self.me = shard;
         self.set_end(shard, None);
+    }
+
+    /// Discards the keys that this node has brought from another shard (invariant 12), and returns
+    /// their slots. Call this before [`SlotMap::lead`], whose first entry logs the change.
+    pub fn discard_leftovers(&mut self, leftovers: Leftovers<Id>, cx: &Context<'_, Id>) -> Slots {
+        assert!(!self.is_primary(), "the log of a primary explains all of its keys");
+
+        let verdicts = self.evaluate(&Slots::all(), cx, |slot, ()| slot.has_leftovers(leftovers));
+        let discarded = verdicts.select(|&has_leftovers| has_leftovers);
+        self.update(&discarded, |slot, ()| slot.record.keys = Keys::Discarded);
+        discarded
     }
 
     /// Another shard has ended. With `None`, the shard has a primary again, for example after

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::commands::{Command, Reason};
+use super::commands::{Command, Leftovers, Reason};
 use super::formats::{Answer, End, Keys, Kind, Move, Question, Terms, Version, View};
 use super::slot::{Migration, Slot};
 use super::{Context, Peer};
@@ -107,6 +107,23 @@ impl<Id: Copy + Ord> Decision<'_, Id> {
     /// Logs the version, too. Otherwise a successor could obey an older version without the keys.
     fn give_up_copy(&mut self, keys: Keys<Id>) {
         self.slot.write(self.newest(), keys);
+    }
+
+    /// Whether the slot has keys from another shard that nobody needs (invariant 12).
+    pub fn has_leftovers(&self, leftovers: Leftovers<Id>) -> bool {
+        let owner = self.slot.shown_owner(self.ended);
+        let is_explained = self.slot.record.keys != Keys::Unstamped;
+        if !self.has_keys || is_explained || owner == Some(self.me) {
+            return false;
+        }
+
+        match leftovers {
+            // Any other key may exist nowhere else, so it stays until an operator moves it.
+            Leftovers::ReplicatedFrom(shard) => {
+                owner == Some(shard) && self.cx.peers.contains_key(&shard)
+            }
+            Leftovers::Abandoned => true,
+        }
     }
 
     // ---- what a primary does by itself

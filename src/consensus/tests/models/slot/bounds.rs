@@ -35,6 +35,9 @@ pub const CASES: &[(&str, &str)] = &[
     ("plain-repairs", "shards=2 moves=2 repairs=4 keys"),
     ("plain-repairs-3", "shards=3 moves=2 repairs=2 keys"),
     ("members-repairs", "shards=2 members=all moves=1 faults=1 repairs=3 keys"),
+    ("members-leftovers", "shards=2 members=all moves=2 faults=2 whole keys empty leftovers"),
+    ("members-leftovers-lazy", "shards=2 members=all moves=2 faults=1 whole empty leftovers lazy"),
+    ("plain-leftovers", "shards=3 moves=1 faults=1 whole keys leftovers"),
     ("foreign-joins", "shards=3 members=all foreign=2 moves=2 faults=1 whole keys forget"),
     ("foreign-bumps", "shards=3 members=all foreign=01 moves=2 bumps=1 whole keys"),
     ("foreign-commands", "shards=3 members=all foreign=01 moves=1 commands=2 whole"),
@@ -62,6 +65,7 @@ pub enum Extra {
     Late,
     Reset,
     Swap,
+    Leftovers,
 }
 
 const EXTRAS: &[(&str, Extra)] = &[
@@ -77,6 +81,7 @@ const EXTRAS: &[(&str, Extra)] = &[
     ("late", Extra::Late),
     ("reset", Extra::Reset),
     ("swap", Extra::Swap),
+    ("leftovers", Extra::Leftovers),
 ];
 
 /// How often each kind of step may still happen.

@@ -1,13 +1,13 @@
 //! Failovers, restarts, forces and lost shards.
 
-use redis_rust_consensus::slot_map::{Command, End, Keys};
+use redis_rust_consensus::slot_map::{Command, End, Keys, Leftovers};
 
 use super::Id;
 use super::bounds::{Bounds, Extra};
 use super::foreign::{new_epoch, note_new_epoch};
 use super::messages::Late;
-use super::node::{Event, Log, News, only};
-use super::promises::note_fault;
+use super::node::{Event, Key, Log, News, only};
+use super::promises::{check_leftovers, note_fault};
 use super::steps::{Stop, attempt};
 use super::world::{Link, REPLACED, Seat, State, World};
 use crate::shared::Shared;
@@ -18,6 +18,8 @@ pub enum Fault {
     FailOver { seat: Seat, log: Shared<Log>, map: News, runs_on: bool },
     /// Some nodes without members restart at once, each from old data files.
     Restart([Option<Shared<Log>>; 4]),
+    /// A node with `map` wins. It has no log of this shard, but a stale key from its former shard.
+    Leftovers { seat: Seat, map: News, leftovers: Leftovers<Id> },
     /// SETSLOT NODE names the node itself.
     Force(Seat),
     /// All nodes of a shard are lost, and the others will forget them.
@@ -37,6 +39,9 @@ pub fn list(bounds: &Bounds, state: &State) -> Vec<Fault> {
                 }
             }
         }
+        if bounds.allows(Extra::Leftovers) {
+            add_leftovers(&mut faults, bounds, state, seat);
+        }
         if bounds.allows(Extra::Force) && node.known.is_some_and(|it| it.owner != node.shard) {
             faults.push(Fault::Force(seat));
         }
@@ -46,6 +51,41 @@ pub fn list(bounds: &Bounds, state: &State) -> Vec<Fault> {
         }
     }
     faults
+}
+
+/// Adds the ways in which a node from another shard becomes the primary at `seat`.
+fn add_leftovers(faults: &mut Vec<Fault>, bounds: &Bounds, state: &State, seat: Seat) {
+    let has_members = bounds.has_members(seat as Id);
+    // Members elect a node without their log only while that log is empty.
+    if has_members && !is_unused(state, seat) {
+        return;
+    }
+
+    let mut origins = vec![Leftovers::Abandoned];
+    for (former, _) in state.leaders() {
+        // With three shards, the slot may have left the former shard. The key is then importing,
+        // which ends the promise for members.
+        if former != seat && (!has_members || bounds.shards == 2) {
+            origins.push(Leftovers::ReplicatedFrom(former as Id));
+        }
+    }
+
+    for leftovers in origins {
+        for &map in state.sent.iter() {
+            faults.push(Fault::Leftovers { seat, map, leftovers });
+        }
+    }
+}
+
+/// Whether the shard at `seat` has never had anything to do with the slot.
+fn is_unused(state: &State, seat: Seat) -> bool {
+    let is_named = |map: &News| only(&map.versions).is_some_and(|it| it.owner == seat as Id);
+    let has_empty_log = state.logs[seat].iter().all(|log| log.record == Log::EMPTY.record);
+    let is_target = state.leaders().any(|(_, node)| {
+        node.log.record.migrating_to() == Some(seat as Id)
+            || node.log.record.version.is_some_and(|version| version.owner == seat as Id)
+    });
+    has_empty_log && !is_target && !state.sent.iter().any(is_named)
 }
 
 /// The promise for members needs the shard that has the newest stamp, and one that imports.
@@ -92,6 +132,22 @@ pub fn perform(world: &mut World, state: &mut State, fault: Fault) -> Result<(),
                 note_new_epoch(state, seat);
             }
             note_fault(&world.bounds, state, seat as Id);
+        }
+        Fault::Leftovers { seat, map, leftovers } => {
+            vacate(world, state, seat, false)?;
+            let newest_epoch = only(&map.versions).map_or(0, |version| version.epoch);
+            let term = state.node(seat).term.max(newest_epoch) + 1;
+            state.history.elections = 2;
+            let win = |key| Event::WinWithLeftovers { map, key, leftovers, term };
+
+            // No promise relies on a leftover, so the fault excuses as much as one without it.
+            let mut without_key = *state;
+            world.apply(&mut without_key, seat, win(Key::Absent))?;
+            note_fault(&world.bounds, &mut without_key, seat as Id);
+
+            world.apply(state, seat, win(Key::Stale))?;
+            state.history = without_key.history;
+            check_leftovers(&state.node(seat), leftovers)?;
         }
         Fault::Restart(logs) => restart(world, state, logs)?,
         Fault::Force(seat) => {

@@ -81,6 +81,12 @@ fn shards_dissolve_and_are_forgotten() {
 }
 
 #[test]
+fn keys_from_a_former_shard_neither_return_nor_cost_the_last_copy() {
+    exhaust("shards=2 members=all moves=1 faults=1 whole keys empty leftovers");
+    exhaust("shards=2 moves=1 faults=1 whole keys leftovers");
+}
+
+#[test]
 fn an_operator_sends_any_command() {
     exhaust("shards=2 members=all moves=1 commands=2 whole keys");
     exhaust("shards=2 members=all moves=1 commands=1 whole reset forget");

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 
 use redis_rust_consensus::slot_map::{
-    Answer, Command, Context, End, Entry, Gossip, Keys, Kind, Message, Migration, Peer, Question,
-    Ranges, Record, Route, Save, Saved, SlotMap, Slots, Span, Terms, Version, View,
+    Answer, Command, Context, End, Entry, Gossip, Keys, Kind, Leftovers, Message, Migration, Peer,
+    Question, Ranges, Record, Route, Save, Saved, SlotMap, Slots, Span, Terms, Version, View,
 };
 
 use super::Id;
@@ -68,6 +68,13 @@ pub enum Event {
     Restart {
         log: Shared<Log>,
         nonce: u8,
+    },
+    /// A node with this map wins `term`. It has no log of this shard, but a key from another one.
+    WinWithLeftovers {
+        map: News,
+        key: Key,
+        leftovers: Leftovers<Id>,
+        term: u64,
     },
     LoseLease,
     Hear(News),
@@ -295,9 +302,12 @@ impl Node {
         let all = Slots::all();
         match event {
             Event::Win { map, log, term, nonce } => {
-                let ended = self.saved.ended.clone();
-                self.file = Saved { map: (*map).clone(), ended, ..Saved::default() };
+                self.replace_file(&map);
                 self.start(&log, term, nonce);
+            }
+            Event::WinWithLeftovers { map, key, leftovers, term } => {
+                self.replace_file(&map);
+                self.start_with_leftovers(key, leftovers, term);
             }
             Event::Restart { log, nonce } => self.start(&log, self.term, nonce),
             Event::LoseLease => self.setting.has_lease = false,
@@ -366,14 +376,41 @@ impl Node {
         self.setting.lend(self.log.key != Key::Absent, |cx| call(&mut self.map, cx))
     }
 
+    /// Another node of the shard takes this seat. Its nodes.conf has `map`.
+    fn replace_file(&mut self, map: &Gossip<Id>) {
+        let ended = self.saved.ended.clone();
+        self.file = Saved { map: map.clone(), ended, ..Saved::default() };
+    }
+
     fn start(&mut self, log: &Log, term: u64, nonce: u8) {
+        self.load(log, nonce);
+        self.call(|map, cx| map.lead(term, nonce.into(), cx));
+    }
+
+    fn start_with_leftovers(&mut self, key: Key, leftovers: Leftovers<Id>, term: u64) {
+        self.load(&Log { key, ..Log::EMPTY }, 0);
+        self.call(|map, cx| map.discard_leftovers(leftovers, cx));
+        self.call(|map, cx| map.lead(term, 0, cx));
+
+        // The server opens the slots of the remaining keys, so that redis-cli can move them.
+        let status = only(&self.map.statuses(&Slots::all())).expect("each slot has a status");
+        if let (Route::Remote(owner), Keys::Unstamped) = (status.route, status.keys)
+            && leftovers != Leftovers::Abandoned
+            && key != Key::Absent
+            && self.map.is_primary()
+        {
+            self.call(|map, cx| map.execute(Command::SetImporting(owner), &Slots::all(), cx))
+                .expect("the slot has no copy and no migration");
+        }
+    }
+
+    fn load(&mut self, log: &Log, nonce: u8) {
         self.map = SlotMap::start(self.shard, &self.file);
         self.saved = self.file.clone();
         let records = Ranges::of(Span::ALL, log.record);
         self.map.on_entry(&Entry { terms: log.terms.clone(), records });
         (self.log, self.uncommitted) = (log.clone(), Vec::new());
         (self.nonce, self.is_released, self.denials) = (nonce, false, 0);
-        self.call(|map, cx| map.lead(term, nonce.into(), cx));
     }
 
     /// Returns the version that the node has made of the claim. Its heartbeats will carry it.

@@ -1,6 +1,6 @@
 //! What must hold, and which losses the promise without members excuses.
 
-use redis_rust_consensus::slot_map::{End, Kind, Route};
+use redis_rust_consensus::slot_map::{End, Kind, Leftovers, Route};
 
 use super::Id;
 use super::bounds::{Bounds, Extra};
@@ -98,6 +98,17 @@ pub fn check_event(
         require(!(is_sole_winner && is_from_before && is_lost), "an old move overrules a winner")?;
     }
     Ok(())
+}
+
+/// Checks a node that has just won with a key from its former shard. The loss of its shard's log
+/// excuses the loss of that key in [`check`], so the rule that discards it has its own check.
+pub fn check_leftovers(node: &Node, leftovers: Leftovers<Id>) -> Result<(), Violation> {
+    let owner = node.known.map(|version| version.owner);
+    let is_expendable = match leftovers {
+        Leftovers::ReplicatedFrom(former) => owner == Some(former),
+        Leftovers::Abandoned => owner != Some(node.shard),
+    };
+    require(is_expendable || node.has_key(), "a winner discards what may be the only copy")
 }
 
 /// A force deletes the keys of the former owner, unless the slot is open there.
