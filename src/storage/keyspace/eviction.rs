@@ -147,13 +147,34 @@ impl<'a> Eviction<'a> {
     /// Evicts keys until `used_memory` is below the limit, or until the time limit of
     /// `config.tenacity`. The caller subtracts memory that does not count, such as the output for
     /// replicas. `clock_us` is the monotonic clock.
+    #[inline]
     pub fn run(
-        &mut self,
+        self,
         config: &EvictionConfig,
         used_memory: usize,
         clock_us: impl Fn() -> u64,
     ) -> Evicted {
-        let result = self.evict(config, used_memory, &clock_us);
+        // Memory that the helper thread will free soon counts as free.
+        let used = used_memory.saturating_sub(self.effects.bin.pending_bytes());
+        let excess = if config.maxmemory == 0 { 0 } else { used.saturating_sub(config.maxmemory) };
+
+        // With maxmemory, every command gets here, and most have nothing to do.
+        if excess == 0 && self.effects.stats.eviction_exceeded_since_us.is_none() {
+            return Evicted::Enough;
+        }
+        self.evict_and_record(config, excess, clock_us)
+    }
+
+    /// Frees `excess` bytes, and records how long memory has been above the limit.
+    #[inline(never)]
+    fn evict_and_record(
+        mut self,
+        config: &EvictionConfig,
+        excess: usize,
+        clock_us: impl Fn() -> u64,
+    ) -> Evicted {
+        let result = self.evict(config, excess, &clock_us);
+
         let stats = &mut self.effects.stats;
         match (result, stats.eviction_exceeded_since_us) {
             (Evicted::Enough, Some(since)) => {
@@ -171,15 +192,13 @@ impl<'a> Eviction<'a> {
     fn evict(
         &mut self,
         config: &EvictionConfig,
-        used_memory: usize,
+        excess: usize,
         clock_us: &impl Fn() -> u64,
     ) -> Evicted {
-        // Memory that the helper thread will free soon counts as free.
-        let used = used_memory.saturating_sub(self.effects.bin.pending_bytes());
-        if config.maxmemory == 0 || used <= config.maxmemory {
+        if excess == 0 {
             return Evicted::Enough;
         }
-        let excess = used - config.maxmemory;
+
         let slice = Slice::with_clock(clock_us, time_limit_us(config.tenacity).unwrap_or(u64::MAX));
         let (mut freed, mut keys) = (0, 0usize);
         while freed < excess {

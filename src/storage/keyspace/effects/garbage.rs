@@ -110,6 +110,7 @@ impl Bin {
         self.discarded.objects.saturating_sub(self.freed.objects.load(Relaxed))
     }
 
+    #[inline]
     pub(crate) fn pending_bytes(&self) -> usize {
         self.discarded.bytes.saturating_sub(self.freed.bytes.load(Relaxed))
     }
