@@ -53,10 +53,8 @@ fn core() -> Core {
     };
     let founders: Vec<Founder> = (0..NODES).map(founder).collect();
     cluster.found(&founders, now.ms());
-    for index in cluster.nodes().indexes().into_iter().skip(1) {
-        let link = Some(cluster.peers.link_accepted("10.0.0.1", "10.0.0.2", now.ms()));
-        let node = &mut cluster.peers.nodes[index];
-        (node.link, node.inbound) = (link, link);
+    for _ in 1..NODES {
+        cluster.link_accepted("10.0.0.1", "10.0.0.2", now.ms());
     }
     core.cluster = Some(Box::new(cluster));
     for number in 0..KEYS {

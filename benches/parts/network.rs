@@ -112,17 +112,17 @@ impl Network {
         for node in &mut self.nodes {
             node.cluster.on_loaded(env(0, node.log_end));
             node.cluster.found(&founders, START_MS);
-            node.cluster.settings.gossip_percent = 0;
+            node.cluster
+                .configure(Settings { gossip_percent: 0, ..node.cluster.settings().clone() });
         }
         self.run(300);
         for shard in 0..shards {
             for node in self.shape.nodes_beside(shard) {
                 let cluster = &mut self.nodes[node].cluster;
-                cluster.settings = Settings {
+                cluster.configure(Settings {
                     replicas_to_ack: consensus::shard::Acks::fixed(acks),
                     ..settings(node)
-                };
-                cluster.apply_settings();
+                });
             }
             self.run(if acks > 0 { STEP_MS } else { 0 });
         }
@@ -146,8 +146,8 @@ impl Network {
         let Shape { shards, acks } = self.shape;
         let mut living = self.nodes.iter().filter(|it| it.death.is_none()).map(|it| &it.cluster);
         let serves = |node: &Node| {
-            let has_members = node.cluster.role.has_members() == (acks > 0);
-            node.death.is_none() && has_members && node.cluster.role.has_lease(self.now_ms)
+            let has_members = node.cluster.role().has_members() == (acks > 0);
+            node.death.is_none() && has_members && node.cluster.role().has_lease(self.now_ms)
         };
         let knows_owner = |cluster: &Cluster, shard| {
             let owner = cluster.slots().owner(Slot(slots_of(shard, shards).start));
@@ -156,7 +156,7 @@ impl Network {
             })
         };
         living.all(|it| {
-            it.routing.state() == State::Ok && (0..shards).all(|shard| knows_owner(it, shard))
+            it.routing().state() == State::Ok && (0..shards).all(|shard| knows_owner(it, shard))
         })
     }
 
@@ -209,7 +209,7 @@ impl Network {
         let Node { cluster, peers, .. } = &mut self.nodes[at];
         match event {
             Event::Dialed((peer, theirs)) => {
-                let link = cluster.peers.link_accepted(IP, IP, env.now_ms);
+                let link = cluster.link_accepted(IP, IP, env.now_ms);
                 peers.insert(link, (peer, theirs));
                 self.nodes[peer].peers.insert(theirs, (at, link));
                 self.post(at, peer, Event::Connected(theirs));
@@ -218,7 +218,7 @@ impl Network {
             Event::Packet(link, packet) => cluster.receive(link, &packet, env),
             Event::Closed(link) => {
                 peers.remove(&link);
-                cluster.peers.link_closed(link);
+                cluster.link_closed(link);
             }
         }
     }
@@ -262,9 +262,9 @@ impl Network {
         let (now_ms, cluster) = (START_MS + self.now_ms, &mut self.nodes[at].cluster);
         let entries = if cluster.has_entries() { cluster.take_entries() } else { Vec::new() };
         // The bus is measured, so the entries of slots are committed at once.
-        let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.role.has_members());
+        let (replicated, stored, has_members) = (u64::MAX, u64::MAX, cluster.role().has_members());
         cluster.note_log_progress(LogProgress { end: 0, replicated, stored, has_members }, 0);
-        let term = if has_members { cluster.role.led_term() } else { None };
+        let term = if has_members { cluster.role().led_term() } else { None };
         let Some(term) = term else { return };
         let length: usize = entries.iter().map(Vec::len).sum();
         self.nodes[at].log_end += length as u64;
@@ -278,8 +278,6 @@ impl Network {
             self.nodes[other].log_end = log_end;
         }
         let env = self.env(at);
-        self.nodes[at]
-            .cluster
-            .with_role(|role, cx| role.commit(log_end, confirmed.into_iter(), env.copied, cx));
+        self.nodes[at].cluster.advance_commit_point(log_end, confirmed.into_iter(), env.copied);
     }
 }

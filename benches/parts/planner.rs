@@ -11,7 +11,7 @@ use bench::{Options, Result, Subcommand, figure, print_head, print_row};
 use bytes::Bytes;
 use cluster::autopilot::{self, Autopilot, Facts, Measured};
 use cluster::planner::SlotUse;
-use cluster::{Action, Cluster, LinkId, Seed};
+use cluster::{Action, Cluster, LinkId, Seed, Settings};
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::founding::{IP, START_MS, env, founder, node_at, settings, slots_of};
@@ -103,10 +103,10 @@ fn found(case: Case) -> Vec<Cluster> {
     nodes.swap(0, lowest);
     let mut founders = Vec::new();
     for (at, node) in nodes.iter_mut().enumerate() {
-        node.settings = settings(at);
-        node.settings.for_clients.zone = format!("zone-{}", (case.zone)(at)).into();
-        node.settings.seeds = vec![Seed { host: "seeds".into(), bus_port: 1 }];
-        node.apply_settings();
+        let mut own_settings = settings(at);
+        own_settings.for_clients.zone = format!("zone-{}", (case.zone)(at)).into();
+        own_settings.seeds = vec![Seed { host: "seeds".into(), bus_port: 1 }];
+        node.configure(own_settings);
         let is_replica = (SHARDS..SHARDS * SIZE - case.missing_replicas).contains(&at);
         let slots = slots_of(at, SHARDS - case.empty_shards);
         founders.push(founder(node, slots, is_replica.then_some(at % SHARDS)));
@@ -120,7 +120,7 @@ fn found(case: Case) -> Vec<Cluster> {
         known.push(founder(node, founders[at].slots.clone(), replica_of));
         node.found(&known, START_MS);
         if at % SHARDS >= SHARDS - case.leaving_shards {
-            node.peers.set_leaving_cluster(true);
+            node.set_leaving_cluster(true);
         }
     }
     nodes
@@ -134,13 +134,14 @@ impl Run {
         let start = |node| Autopilot::start(node, directives, Rng::seeded(1)).expect("no state");
         let autopilots = nodes.iter_mut().map(start).collect();
         let mut run = Run { case, nodes, autopilots, time_ms: 0, peers, inbox, turns };
-        run.nodes[0].settings.gossip_percent = 0;
+        let usual = run.nodes[0].settings().clone();
+        run.nodes[0].configure(Settings { gossip_percent: 0, ..usual.clone() });
         run.run_until(BEGIN_MS);
-        run.nodes[0].settings.gossip_percent = settings(0).gossip_percent;
+        run.nodes[0].configure(usual);
         run.turns.clear();
         run.autopilots[0].set_balancing(true, &mut run.nodes[0], env(BEGIN_MS, 1));
         run.run_until(END_MS);
-        assert_eq!(run.nodes[0].peers.stats.malformed, 0);
+        assert_eq!(run.nodes[0].peers().stats.malformed, 0);
         run
     }
 
@@ -182,7 +183,7 @@ impl Run {
         let env = env(self.time_ms, 1);
         match action {
             Action::Connect { link, port, .. } => {
-                let theirs = self.nodes[node_at(port)].peers.link_accepted(IP, IP, env.now_ms);
+                let theirs = self.nodes[node_at(port)].link_accepted(IP, IP, env.now_ms);
                 self.peers.insert(link, (node_at(port), theirs));
                 self.nodes[0].link_connected(link, IP, IP, env);
             }

@@ -282,7 +282,7 @@ pub fn acl_load(ctx: &mut Context<'_>) -> Result<(), Error> {
     let context = rights::rule_context(ctx.core, ctx.table);
     let Core { acl, config, cluster, .. } = &mut *ctx.core;
     let is_shared = |name: &[u8]| {
-        cluster.as_ref().is_some_and(|it| it.shared.items().overrides(&Kind::User.name(name).0))
+        cluster.as_ref().is_some_and(|it| it.shared().items().overrides(&Kind::User.name(name).0))
     };
     let was_open = acl.is_open();
     let changed =

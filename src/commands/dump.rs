@@ -201,11 +201,11 @@ fn check_fence(ctx: &Context<'_>, fence: Fence) -> Result<(), Error> {
     match &ctx.core.cluster {
         None => Err(Error::Syntax),
         Some(cluster)
-            if cluster.leaving.admits(
+            if cluster.leaving().admits(
                 fence,
-                &cluster.role,
-                &cluster.leaders,
-                &cluster.peers.nodes,
+                cluster.role(),
+                cluster.leaders(),
+                cluster.nodes(),
             ) =>
         {
             Ok(())

@@ -107,7 +107,7 @@ fn share_all(ctx: &mut Context<'_>, texts: Vec<Vec<u8>>, policy: Policy) -> Resu
 /// The libraries of this node and of the shared items. A name may come twice.
 fn known_names<'c>(ctx: &'c Context<'_>) -> impl Iterator<Item = &'c [u8]> {
     let own = ctx.core.scripts.libraries().into_iter().flat_map(Libraries::iter);
-    let items = ctx.core.cluster.iter().flat_map(|cluster| cluster.shared.items().in_force());
+    let items = ctx.core.cluster.iter().flat_map(|cluster| cluster.shared().items().in_force());
     let shared = items.filter_map(|item| item.value.text().and(item.subject(Kind::Library)));
     own.map(|(name, _)| name).chain(shared)
 }

@@ -90,7 +90,7 @@ fn parse_metrics(words: &mut Cursor<'_>) -> Result<(bool, bool), Error> {
 }
 
 fn parse_slots(core: &Core, count: &[u8], words: &mut Cursor<'_>) -> Result<BTreeSet<u16>, Error> {
-    let Some(cluster) = core.cluster.as_ref().filter(|it| !it.settings.is_group()) else {
+    let Some(cluster) = core.cluster.as_ref().filter(|it| !it.settings().is_group()) else {
         return Err(Error::err("SLOTS parameter cannot be used in non-cluster mode"));
     };
     let count = parse_between("SLOTS count", count, SLOTS as u64)? as usize;
@@ -201,7 +201,7 @@ fn selected_slots(reply: &mut Reply, core: &Core, options: &Options) {
         None => core
             .cluster
             .as_ref()
-            .is_none_or(|it| it.settings.is_group() || it.router().is_in_shard(*slot)),
+            .is_none_or(|it| it.settings().is_group() || it.router().is_in_shard(*slot)),
     };
     let mut slots = SlotSet::default();
     all_slots().filter(is_selected).for_each(|slot| _ = slots.insert(slot));

@@ -149,7 +149,7 @@ pub(super) fn migrate(ctx: &mut Context<'_>) -> Result<(), Error> {
     let order = Order {
         identity: cluster.and_then(|it| {
             let target = it.moves().target_at(ctx.slot_of(&keys[0]), ctx.args.at(1), port)?;
-            Some(it.peers.identity_check(target, &it.settings))
+            Some(it.peers().identity_check(target, it.settings()))
         }),
         target: Destination { host: ctx.args.at(1).to_vec(), port, source, tls },
         timeout: Duration::from_millis(timeout_ms as u64),
@@ -180,12 +180,11 @@ fn next_step(
     until_ms: u64,
 ) -> Result<MigrateStep, Error> {
     let (may_block, client, slot) = (ctx.may_block(), ctx.client.id.0, ctx.slot_of(&keys[0]));
-    let Some(cluster) = ctx.core.cluster.as_mut().filter(|it| !it.settings.is_group()) else {
+    let Some(cluster) = ctx.core.cluster.as_mut().filter(|it| !it.settings().is_group()) else {
         return Ok(MigrateStep::Unfenced);
     };
     let names = KeyNames::new(ctx.client.db, keys.iter().map(Key::bytes));
-    let step =
-        cluster.with_leaving(|leaving, cx| leaving.migrate_step(slot, &names, client, copies, cx));
+    let step = cluster.migrate_step(slot, &names, client, copies);
     // In another database, clients of the target could change a key that a rollback removes.
     if step != MigrateStep::Unfenced && !copies && to_db != names.db as i64 {
         return Err(Error::err(
@@ -202,8 +201,7 @@ fn next_step(
         if keys.iter().map(|key| key.bytes().len() + 1).sum::<usize>() > NAMES_BYTES_MAX {
             return Err(Error::err("The names of the keys are too long for one MIGRATE"));
         }
-        cluster
-            .with_leaving(|leaving, cx| leaving.begin_leaving(slot, names, client, until_ms, cx));
+        cluster.begin_leaving(slot, names, client, until_ms);
         ctx.core.propagate_shard_entries();
     }
     Ok(step)
@@ -215,9 +213,7 @@ fn end_leaving(ctx: &mut Context<'_>, keys: &[Key<'_>], outcome: &Outcome) {
     let (keyspace, db, slot) = (&ctx.core.keyspace, ctx.client.db, ctx.slot_of(&keys[0]));
     let left = keys.iter().filter(|key| !is_certain && keyspace.exists(db, key));
     let in_doubt: Vec<&[u8]> = left.map(Key::bytes).collect();
-    ctx.core.cluster.iter_mut().for_each(|cluster| {
-        cluster.with_leaving(|leaving, cx| leaving.end_leaving(slot, &in_doubt, cx))
-    });
+    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.end_leaving(slot, &in_doubt));
     ctx.core.propagate_shard_entries();
 }
 

@@ -107,7 +107,7 @@ fn publish_to(ctx: &mut Context<'_>, sharded: bool) -> Result<(), Error> {
         let cost = SlotCost { output_bytes: bytes as u64, ..SlotCost::default() };
         ctx.core.stats.slots.add(Slot::of_key(channel), cost);
     }
-    if let Some(cluster) = ctx.core.cluster.as_deref_mut().filter(|it| !it.settings.is_group()) {
+    if let Some(cluster) = ctx.core.cluster.as_deref_mut().filter(|it| !it.settings().is_group()) {
         cluster.publish(sharded, channel, message);
     } else if !ctx.core.lacks_term() {
         ctx.propagate_to_replicas(0);

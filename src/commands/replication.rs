@@ -57,14 +57,14 @@ fn synchronize(
         return Err(Error::Custom(message.into()));
     }
     let term = ctx.core.replication.options_mut(ctx.client.id).term;
-    if term.is_some() && ctx.core.cluster.as_ref().and_then(|it| it.role.led_term()) != term {
+    if term.is_some() && ctx.core.cluster.as_ref().and_then(|it| it.role().led_term()) != term {
         let message = "NOMASTERLINK Can't SYNC while this node is not the primary of that term";
         return Err(Error::Custom(message.into()));
     }
     let node = ctx.core.replication.options_mut(ctx.client.id).node;
     if node
         .zip(ctx.core.cluster.as_ref())
-        .is_some_and(|(id, it)| !it.peers.serves_replica(&id, &it.settings))
+        .is_some_and(|(id, it)| !it.peers().serves_replica(&id, it.settings()))
     {
         let message = "NOMASTERLINK Can't SYNC while this node is not in the shard of the replica";
         return Err(Error::Custom(message.into()));

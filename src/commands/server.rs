@@ -68,13 +68,13 @@ pub(super) fn waits_for_take(ctx: &mut Context<'_>, only: Option<Slot>) -> Resul
     let Some(cluster) = cluster else { return Ok(false) };
     let has_keys =
         |&slot: &Slot| only.is_none_or(|it| it == slot) && ctx.core.keyspace.keys_in_slot(slot) > 0;
-    let Some(slot) = cluster.slot_states.given_slots().iter().find(has_keys) else {
+    let Some(slot) = cluster.slot_states().given_slots().iter().find(has_keys) else {
         return Ok(false);
     };
     if !ctx.may_block() {
         return Err(Error::err(AdminError::Unsettled(slot)));
     }
-    let awaited = Awaited::Settled(slot, cluster.slot_states.version());
+    let awaited = Awaited::Settled(slot, cluster.slot_states().version());
     ctx.block_on_shard(awaited, Deadline::At(ctx.now_ms() + WAIT_MS));
     Ok(true)
 }

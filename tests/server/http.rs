@@ -89,6 +89,17 @@ fn the_dashboard_finds_its_metrics() {
 }
 
 #[test]
+fn each_search_index_has_metrics_of_its_own() {
+    let node = start(&[]);
+    let mut client = client(&node);
+    client.run("FT.CREATE books SCHEMA title TEXT");
+    client.run("HSET book title dune");
+
+    let sample = r#"redis_search_index_documents{db="db0",index="books"}"#;
+    assert_eq!(value(&metrics(&node), sample), 1.0);
+}
+
+#[test]
 fn figures_are_those_of_info() {
     let node = start(&[("maxmemory", "100mb")]);
     let mut client = client(&node);

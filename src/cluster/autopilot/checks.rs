@@ -23,7 +23,7 @@ pub(super) fn read<T: DeserializeOwned>(
         Ok((value, _)) => return Some(value),
         Err(error) => error,
     };
-    cluster.peers.note_unreadable(sender, &error, now_ms, &mut cluster.out);
+    cluster.note_unreadable(sender, &error, now_ms);
     None
 }
 

@@ -199,14 +199,14 @@ impl Founding {
         let is_own = |(_, charter): &mut (_, Charter)| charter.id == id && cluster.is_new();
         let (_, Charter { founders, .. }) = self.acceptor.accepted.take_if(is_own)?;
         self.abandon();
-        cluster.peers.set_cluster_id(id);
+        cluster.set_cluster_id(id);
         if founders.iter().all(|founder| founder.id != cluster.me().id) {
             return Some("This node joins the new cluster.".into());
         }
         cluster.found(&founders, env.now_ms);
         let age_ms = self.accepted_ms.map(|at_ms| env.now_ms.abs_diff(at_ms));
-        if age_ms.is_none_or(|age_ms| age_ms >= cluster.settings.node_timeout_ms) {
-            cluster.routing.note_late_founding();
+        if age_ms.is_none_or(|age_ms| age_ms >= cluster.settings().node_timeout_ms) {
+            cluster.note_late_founding();
         }
         let shards = founders.iter().filter(|founder| !founder.slots.is_empty()).count();
         Some(format!("A new cluster is formed. Nodes: {}. Shards: {shards}.", founders.len()))

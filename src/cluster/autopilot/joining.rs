@@ -69,7 +69,7 @@ pub(super) struct Candidate {
 }
 
 fn group(cluster: &Cluster) -> &str {
-    cluster.settings.group.as_deref().unwrap_or_default()
+    cluster.settings().group.as_deref().unwrap_or_default()
 }
 
 impl Greeting {
@@ -177,7 +177,7 @@ impl Joining {
     ) {
         let Some(mut greeting) = checks::read::<Greeting>(text, greeter.id, cluster, env.now_ms)
         else {
-            return cluster.peers.close_link(greeter.link);
+            return cluster.close_link(greeter.link);
         };
         if greeter.has_other_name {
             greeting = Greeting { group: group(cluster).into(), stage: Stage::OtherName {} };
@@ -219,7 +219,7 @@ impl Joining {
             }
             Err(reason) => Status::forming(&reason),
         });
-        if !cluster.is_new() && !cluster.peers.has_left_cluster() {
+        if !cluster.is_new() && !cluster.peers().has_left_cluster() {
             self.seeds.meet_answering_nodes(cluster, env);
         }
         status
@@ -229,7 +229,7 @@ impl Joining {
         self.is_due = false;
         // Paxos needs promises that survive a crash, so the greeting waits for the sync of
         // nodes.conf. `Notice::StateSynced` then causes another call.
-        if !cluster.is_new() || cluster.store.is_autopilot_state_synced() {
+        if !cluster.is_new() || cluster.store().is_autopilot_state_synced() {
             self.seeds.greet(self.greeting(cluster, env), cluster, env.now_ms);
         }
     }
@@ -239,9 +239,9 @@ impl Joining {
     }
 
     fn greeting(&self, cluster: &Cluster, env: Env) -> Greeting {
-        let stage = if cluster.peers.has_left_cluster() {
+        let stage = if cluster.peers().has_left_cluster() {
             Stage::HasLeft {}
-        } else if cluster.peers.cluster_id().is_some() || cluster.routing.has_assigned_slots() {
+        } else if cluster.peers().cluster_id().is_some() || cluster.routing().has_assigned_slots() {
             Stage::Member { assigned: cluster.slots().assigned_slots() }
         } else if !cluster.is_new() {
             Stage::Alone {}
@@ -294,7 +294,7 @@ impl Joining {
             cluster.reset_identity();
         }
         if let Some(id) = first.cluster {
-            cluster.peers.set_cluster_id(id);
+            cluster.set_cluster_id(id);
         }
         self.seeds.meet(&first.address, cluster, env.now_ms);
         Ok(format!("This node joins the cluster of the node at {address}."))
@@ -312,8 +312,8 @@ impl Joining {
             return Err(format!("the node at {at} has another cluster-name"));
         }
         let waited_ms = env.now_ms - *self.waiting_ms.get_or_insert(env.now_ms);
-        let has_waited = waited_ms >= CALLERS_MS + cluster.settings.node_timeout_ms / 2;
-        if cluster.settings.deployment.has_name() && !has_waited {
+        let has_waited = waited_ms >= CALLERS_MS + cluster.settings().node_timeout_ms / 2;
+        if cluster.settings().deployment.has_name() && !has_waited {
             return Err("this node looks for a cluster".into());
         }
         if settings.bootstrap_nodes == 0 {

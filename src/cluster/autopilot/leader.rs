@@ -8,7 +8,7 @@ use crate::protocol::{Cluster, Node, NodeFlags, NodeId, NodeIndex};
 /// failed, too, each spare plans that knows an owner of slots.
 pub fn planner(cluster: &Cluster) -> Option<NodeIndex> {
     let best = candidates(cluster).min_by_key(|(_, node)| (node.is_replica(), node.id));
-    let is_last_resort = cluster.settings.has_seeds() && cluster.routing.size() > 0;
+    let is_last_resort = cluster.settings().has_seeds() && cluster.routing().size() > 0;
     best.map(|(index, _)| index).or(is_last_resort.then_some(cluster.myself()))
 }
 
@@ -26,7 +26,7 @@ pub(super) fn is_planner(cluster: &Cluster) -> bool {
         !node.is(NodeFlags::FAILING) || node.replaced_by.is_some()
     };
     planner(cluster) == Some(cluster.myself())
-        && cluster.routing.size() > 0
+        && cluster.routing().size() > 0
         && (cluster.electorate().reaches_majority()
             || cluster.electorate().has_majority(is_accounted_for))
 }
@@ -35,12 +35,12 @@ pub(super) fn is_planner(cluster: &Cluster) -> bool {
 /// obeys each node that could be the [`planner()`].
 pub(super) fn may_plan(cluster: &Cluster, node: NodeIndex) -> bool {
     has_role_of_planner(cluster, node)
-        || cluster.settings.has_seeds() && candidates(cluster).next().is_none()
+        || cluster.settings().has_seeds() && candidates(cluster).next().is_none()
 }
 
 fn has_role_of_planner(cluster: &Cluster, node: NodeIndex) -> bool {
     cluster.electorate().is_voter(node)
-        || cluster.nodes()[node].replica_of.is_some() && cluster.settings.has_seeds()
+        || cluster.nodes()[node].replica_of.is_some() && cluster.settings().has_seeds()
 }
 
 fn candidates(cluster: &Cluster) -> impl Iterator<Item = (NodeIndex, &Node)> {

@@ -153,8 +153,8 @@ impl Autopilot {
         settings: Settings,
         mut rng: Rng,
     ) -> Result<Autopilot, format::Error> {
-        let Stored { acceptor, switches } = Stored::parse(cluster.store.autopilot_state())?;
-        cluster.shared.merge(switches.items(), 0);
+        let Stored { acceptor, switches } = Stored::parse(cluster.store().autopilot_state())?;
+        cluster.shared_mut().merge(switches.items(), 0);
         Ok(Autopilot {
             settings,
             is_paused: Switch::Pause.is_on(cluster),
@@ -219,10 +219,10 @@ impl Autopilot {
 
     /// CLUSTER LEAVE, after [`planner::check_leaving`]. With `false`, CLUSTER LEAVE CANCEL.
     pub fn set_leaving(&mut self, is_leaving: bool, cluster: &mut Cluster, env: Env) {
-        if is_leaving == cluster.peers.is_leaving_cluster() {
+        if is_leaving == cluster.peers().is_leaving_cluster() {
             return;
         }
-        cluster.peers.set_leaving_cluster(is_leaving);
+        cluster.set_leaving_cluster(is_leaving);
         let text = if is_leaving { "This node leaves the cluster." } else { "This node stays." };
         self.timeline.note(text.into(), env.now_ms);
         self.wake_planner(cluster);
@@ -264,7 +264,7 @@ impl Autopilot {
         let names = self.joining.cron(has_functions, cluster, env.now_ms);
         self.actions.extend(names.into_iter().map(Action::LookUp));
         self.open_slots.watch(cluster, env);
-        if cluster.settings.has_seeds() && !self.is_paused() {
+        if cluster.settings().has_seeds() && !self.is_paused() {
             orders::forget_node_without_address(cluster, env.now_ms);
         }
         self.overview.cron(cluster, env.now_ms);
@@ -274,10 +274,10 @@ impl Autopilot {
             self.begin_survey_if_wanted(cluster, env);
         }
         // Without seeds, the planner rests until a node has work for it.
-        let has_work = cluster.peers.is_leaving_cluster()
+        let has_work = cluster.peers().is_leaving_cluster()
             || self.settings.auto_balance
             || Switch::Balance.is_on(cluster);
-        if has_work && !cluster.settings.has_seeds() && self.ticks.is_multiple_of(WAKE_TICKS) {
+        if has_work && !cluster.settings().has_seeds() && self.ticks.is_multiple_of(WAKE_TICKS) {
             self.wake_planner(cluster);
         }
     }
@@ -346,12 +346,12 @@ impl Autopilot {
     /// Handles all notices of the cluster. Call this after each packet and each command, because a
     /// notice refers to the state of the cluster at that moment.
     pub fn take_notices(&mut self, cluster: &mut Cluster, env: Env) {
-        while cluster.out.has_notices() {
-            for notice in cluster.out.take_notices() {
+        while cluster.has_notices() {
+            for notice in cluster.take_notices() {
                 self.on_notice(notice, cluster, env);
             }
         }
-        if cluster.shared.is_due() {
+        if cluster.shared().is_due() {
             self.follow_pause(cluster);
         }
     }
@@ -389,7 +389,7 @@ impl Autopilot {
     fn on_message(&mut self, sender: Sender, message: Message, cluster: &mut Cluster, env: Env) {
         match message {
             Message::Ask { question, switches, news } => {
-                cluster.shared.merge(switches.items(), env.now_ms);
+                cluster.shared_mut().merge(switches.items(), env.now_ms);
                 if let Some(news) = news
                     && sender.id != cluster.me().id
                 {
@@ -398,13 +398,13 @@ impl Autopilot {
                 self.actions.push(Action::Report { to: sender.id, question });
             }
             Message::Report { nonce, switches, report } => {
-                cluster.shared.merge(switches.items(), env.now_ms);
+                cluster.shared_mut().merge(switches.items(), env.now_ms);
                 let received = Received { sender, report: *report };
                 if let Some(node) = cluster.nodes().find(&received.sender.id)
                     && !received.agrees(node, cluster)
                 {
                     // The answer brings the table of this node up to date for the next survey.
-                    cluster.peers.ping(node, env.now_ms);
+                    cluster.ping(node, env.now_ms);
                 }
                 self.surveys.on_report(nonce, received);
                 self.end_survey_if_over(cluster, env);
@@ -412,7 +412,7 @@ impl Autopilot {
             Message::Order { nonce, order } => self.on_order(sender.id, nonce, order, cluster, env),
             Message::Events { events } => self.timeline.on_events(events, env.now_ms),
             Message::Wake { switches } => {
-                cluster.shared.merge(switches.items(), env.now_ms);
+                cluster.shared_mut().merge(switches.items(), env.now_ms);
                 self.surveys.wake(env.now_ms);
             }
             Message::Symptoms { symptoms } => {
@@ -447,7 +447,7 @@ impl Autopilot {
     /// Call this after the acceptor may have changed.
     fn store(&self, cluster: &mut Cluster) {
         let stored = Stored { acceptor: self.joining.acceptor().clone(), ..Stored::default() };
-        cluster.store.set_autopilot_state(stored.text());
+        cluster.set_autopilot_state(stored.text());
     }
 
     // ---- the switches
@@ -476,7 +476,7 @@ impl Autopilot {
     }
 
     fn plans(&self, cluster: &Cluster, now_ms: u64) -> bool {
-        let has_cause = cluster.settings.has_seeds()
+        let has_cause = cluster.settings().has_seeds()
             || self.surveys.is_awake(now_ms)
             || self.timeline.has_news();
         has_cause && leader::is_planner(cluster)
@@ -520,7 +520,7 @@ impl Autopilot {
         let is_requested = Switch::Balance.is_on(cluster);
         picture.view.policy.balance = self.balancing.urge(is_requested, &reports, env.now_ms);
         let mut plan = planner::plan(&picture.view);
-        let timeout_ms = cluster.settings.node_timeout_ms;
+        let timeout_ms = cluster.settings().node_timeout_ms;
         match self.balancing.follow(&mut plan, is_requested, timeout_ms, env.now_ms) {
             Some(balancing::Change::Begin) => {
                 self.set_balancing(true, cluster, env);

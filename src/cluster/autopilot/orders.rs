@@ -51,9 +51,9 @@ impl Orders {
         // An operator may send REPLACE-LOST to any node. A claim takes only slots that are lost.
         let may_order = matches!(order, Order::Claim { .. })
             || cluster.nodes().find(&from).is_some_and(|sender| leader::may_plan(cluster, sender));
-        let is_able = !cluster.role.is_stopping()
+        let is_able = !cluster.role().is_stopping()
             && !env.copied.is_loading
-            && !cluster.shared.is_behind(cluster.nodes());
+            && !cluster.shared().is_behind(cluster.nodes());
         let is_admitted = self.reported.get(&from).is_some_and(is_current) && may_order && is_able;
         if is_admitted {
             self.reported.clear();
@@ -111,20 +111,20 @@ pub(super) fn perform(
 
 /// Lets this primary commit a list of members without `replica`, if the shard can spare it.
 pub(super) fn release(replica: NodeId, cluster: &mut Cluster, env: Env) {
-    cluster.with_role(|role, cx| role.release_member(replica, VALID_MS, env.now_ms, cx));
+    cluster.release_member(replica, VALID_MS, env.now_ms);
 }
 
 /// How long the ID of a failed node is banned. The node may only be down for a while. So the ban
 /// lasts just until all nodes have forgotten the node.
 pub(super) fn short_ban_s(cluster: &Cluster) -> u64 {
-    cluster.settings.node_timeout_ms.div_ceil(1000).max(3)
+    cluster.settings().node_timeout_ms.div_ceil(1000).max(3)
 }
 
 /// Forgets a node, and bans its ID for `seconds`. Returns false if the cluster refuses.
 pub(super) fn forget(id: NodeId, seconds: u64, cluster: &mut Cluster, now_ms: u64) -> bool {
     let is_forgotten = cluster.forget(id.as_bytes(), now_ms).is_ok();
     if is_forgotten {
-        cluster.peers.forbid(id, seconds, now_ms, &cluster.settings);
+        cluster.forbid(id, seconds, now_ms);
     }
     is_forgotten
 }
@@ -139,14 +139,14 @@ pub(super) fn forget_node_without_address(cluster: &mut Cluster, now_ms: u64) {
     let is_needless = |&(index, node): &(NodeIndex, &Node)| {
         node.is(NodeFlags::NOADDR)
             && node.has_failed()
-            && node.silent_ms(now_ms) > NO_ADDRESS_MS + cluster.settings.node_timeout_ms
-            && !cluster.routing.owns_slots(index)
+            && node.silent_ms(now_ms) > NO_ADDRESS_MS + cluster.settings().node_timeout_ms
+            && !cluster.routing().owns_slots(index)
             && nodes.replicas_of(index).next().is_none()
             && !node.replica_of.is_some_and(needs_successor)
-            && !cluster.role.shard().saved().lists.contains(node.id)
+            && !cluster.role().shard().saved().lists.contains(node.id)
     };
     let needless = nodes.iter().find(is_needless);
-    if cluster.routing.state() == State::Ok
+    if cluster.routing().state() == State::Ok
         && let Some((index, node)) = needless
     {
         log::info!("Forgetting node {}: another node has its address.", node.id);
@@ -158,7 +158,7 @@ pub(super) fn forget_node_without_address(cluster: &mut Cluster, now_ms: u64) {
 /// order needs a primary that has lost its volume, and a shard without members.
 fn may_take_over(is_forced: bool, cluster: &Cluster) -> bool {
     let primary = cluster.nodes().my_primary();
-    let may_force = |primary: &Node| primary.replaced_by.is_some() && !cluster.role.has_members();
+    let may_force = |primary: &Node| primary.replaced_by.is_some() && !cluster.role().has_members();
     primary.is_some_and(|primary| !is_forced || may_force(primary))
 }
 
@@ -177,15 +177,15 @@ fn forget_replica(
     // own. Such a replica is no member.
     let in_its_shard = cluster.nodes().iter().filter(|(_, it)| it.shard == node.shard).count();
     let is_alone = node.replica_of.is_none() && in_its_shard == 1;
-    let is_gone = node.is(NodeFlags::FAILING) && !cluster.routing.owns_slots(replica);
+    let is_gone = node.is(NodeFlags::FAILING) && !cluster.routing().owns_slots(replica);
     if !(is_gone && (is_own || is_alone)) {
         return Err("For the primary, the node is no failed replica".into());
     }
-    if cluster.role.shard().saved().lists.contains(id) {
+    if cluster.role().shard().saved().lists.contains(id) {
         release(id, cluster, env);
         return Err(STILL_MEMBER.into());
     }
-    if !cluster.role.has_lease(env.now_ms) {
+    if !cluster.role().has_lease(env.now_ms) {
         return Err("The primary has no lease".into());
     }
     if forget(id, short_ban_s(cluster), cluster, env.now_ms) {
@@ -203,7 +203,7 @@ fn prepare_to_leave_shard(cluster: &mut Cluster) -> Result<(), Refusal> {
         let is_idle = cluster.moves().is_shard_idle();
         return if is_idle { Ok(()) } else { Err("Its shard still has or moves slots".into()) };
     }
-    let is_member = cluster.role.shard().saved().lists.contains(cluster.me().id);
+    let is_member = cluster.role().shard().saved().lists.contains(cluster.me().id);
     if is_member {
         Message::Release {}.send(&[cluster.nodes()[primary].id], cluster);
         return Err(STILL_MEMBER.into());

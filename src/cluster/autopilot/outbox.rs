@@ -56,7 +56,7 @@ impl Outbox {
             budget -= to.len();
             match packet {
                 Packet::Message(text) => cluster.send_autopilot_message(&to, text),
-                Packet::Heartbeat => to.iter().for_each(|id| cluster.peers.pong(id, now_ms)),
+                Packet::Heartbeat => to.iter().for_each(|id| cluster.pong(id, now_ms)),
             }
             if waiting.is_empty() {
                 self.0.pop_front();

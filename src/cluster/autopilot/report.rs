@@ -87,15 +87,15 @@ impl Report {
         cluster: &Cluster,
         env: Env,
     ) -> Report {
-        let term = cluster.role.shard().position().and_then(|position| position.term);
+        let term = cluster.role().shard().position().and_then(|position| position.term);
         let has_copy = cluster.me().is_replica() && (term.is_some() || env.copied.age_ms.is_some());
         Report {
-            is_leaving: cluster.peers.is_leaving_cluster(),
+            is_leaving: cluster.peers().is_leaving_cluster(),
             is_ready: !env.copied.is_loading && is_ready(&facts, cluster, env.now_ms),
             is_busy: facts.is_migrating
                 || cluster.moves().has_pending_moves()
-                || cluster.role.is_in_manual_failover()
-                || cluster.role.is_stopping(),
+                || cluster.role().is_in_manual_failover()
+                || cluster.role().is_stopping(),
             has_data: has_copy || env.copied.is_loading || !env.keys.is_empty(),
             position: (!env.copied.is_loading)
                 .then(|| (term.map_or(0, |term| term.epoch), env.copied.log_end.unwrap_or(0))),
@@ -110,19 +110,20 @@ impl Report {
 
 /// A primary is ready if it can commit. A replica is ready if it is in sync and counts for commits.
 fn is_ready(facts: &Facts, cluster: &Cluster, now_ms: u64) -> bool {
-    let (shard, me) = (cluster.role.shard(), cluster.me());
-    if me.stall.is_some() || cluster.shared.is_behind(cluster.nodes()) {
+    let (shard, me) = (cluster.role().shard(), cluster.me());
+    if me.stall.is_some() || cluster.shared().is_behind(cluster.nodes()) {
         return false;
     }
     if me.is_primary() {
         let is_changing_members = !shard.members().former.is_empty();
-        return cluster.role.has_lease(now_ms)
+        return cluster.role().has_lease(now_ms)
             && !cluster.members().lacks_members()
             && !is_changing_members;
     }
     let counts = shard.members().current.members.contains(&me.id) && shard.is_complete();
     facts.is_linked
-        && (counts || !cluster.settings.replicas_to_ack.is_on() && !cluster.members().is_governed())
+        && (counts
+            || !cluster.settings().replicas_to_ack.is_on() && !cluster.members().is_governed())
 }
 
 /// Whether anybody, such as redis-cli, still works on the open slots of this node.
@@ -149,7 +150,7 @@ impl OpenSlots {
             hasher.write_usize(keys);
         }
         let progress = hasher.finish();
-        let patience_ms = ABANDONED_MS.max(cluster.settings.node_timeout_ms);
+        let patience_ms = ABANDONED_MS.max(cluster.settings().node_timeout_ms);
         *self = match *self {
             _ if count == 0 => OpenSlots::None,
             OpenSlots::Moving { progress: old, since_ms } if old == progress => {

@@ -46,9 +46,9 @@ impl Answer {
     /// backup know no other node, and have no ID of a cluster. They belong together if no slot has
     /// an owner on both sides.
     fn belongs_to(&self, cluster: &Cluster) -> bool {
-        match (cluster.peers.cluster_id(), &self.greeting.stage) {
+        match (cluster.peers().cluster_id(), &self.greeting.stage) {
             (_, Stage::OtherName {} | Stage::HasLeft {}) => false,
-            (Some(_), _) => self.cluster == cluster.peers.cluster_id(),
+            (Some(_), _) => self.cluster == cluster.peers().cluster_id(),
             _ if cluster.nodes().find(&self.node).is_some() => true,
             (None, Stage::Member { assigned }) => {
                 let is_restored = self.cluster.is_none() && self.greeting.has_group_of(cluster);
@@ -95,16 +95,16 @@ impl Probe {
     /// Closes a needless or silent link, and opens a missing link.
     fn update_link(&mut self, address: SocketAddr, cluster: &mut Cluster, env: Env) {
         let is_wanted = cluster.is_new() || !self.is_in_touch(cluster);
-        let patience_ms = cluster.settings.node_timeout_ms.clamp(PATIENCE_MS, REST_MS);
+        let patience_ms = cluster.settings().node_timeout_ms.clamp(PATIENCE_MS, REST_MS);
         let is_late = env.now_ms - self.heard_ms > patience_ms + pause_ms(cluster);
         let is_over =
-            |it: &mut LinkId| !is_wanted || is_late || cluster.peers.links().get(*it).is_none();
+            |it: &mut LinkId| !is_wanted || is_late || cluster.peers().links().get(*it).is_none();
         if let Some(link) = self.link.take_if(is_over) {
-            cluster.peers.close_link(link);
+            cluster.close_link(link);
             (self.answer, self.due_ms) = (None, self.due_ms.min(env.now_ms + HURRY_MS));
         }
         if self.link.is_none() && is_wanted && env.now_ms >= self.due_ms {
-            self.link = Some(cluster.peers.open_probe(address, env.now_ms));
+            self.link = Some(cluster.open_probe(address, env.now_ms));
             (self.heard_ms, self.due_ms) = (env.now_ms, env.now_ms + HURRY_MS);
         }
     }
@@ -113,12 +113,12 @@ impl Probe {
 fn pause_ms(cluster: &Cluster) -> u64 {
     match cluster.nodes().len() {
         1 => HURRY_MS,
-        _ => (cluster.settings.node_timeout_ms / 2).clamp(HURRY_MS, REST_MS),
+        _ => (cluster.settings().node_timeout_ms / 2).clamp(HURRY_MS, REST_MS),
     }
 }
 
 fn is_reached(node: &Node, cluster: &Cluster) -> bool {
-    let link = node.link.and_then(|link| cluster.peers.links().get(link));
+    let link = node.link.and_then(|link| cluster.peers().links().get(link));
     let has_answered = link.is_some_and(|link| link.is_verified);
     node.is(NodeFlags::MYSELF) || has_answered && !node.is(NodeFlags::FAILING)
 }
@@ -145,7 +145,7 @@ impl Seeds {
     /// Follows the directive, and returns the names whose lookup is due.
     pub(super) fn update_names(&mut self, cluster: &Cluster, now_ms: u64) -> Vec<Box<str>> {
         let seeds =
-            if cluster.peers.has_left_cluster() { &[][..] } else { &cluster.settings.seeds };
+            if cluster.peers().has_left_cluster() { &[][..] } else { &cluster.settings().seeds };
         self.names.retain(|host, _| seeds.iter().any(|seed| seed.host == *host));
         let mut due = Vec::new();
         for Seed { host, .. } in seeds {
@@ -199,13 +199,11 @@ impl Seeds {
     pub(super) fn update_probes(&mut self, cluster: &mut Cluster, env: Env) {
         let mut old = std::mem::take(&mut self.probes);
         let mut probes = BTreeMap::new();
-        for address in self.addresses(&cluster.settings.seeds, env.now_ms) {
+        for address in self.addresses(&cluster.settings().seeds, env.now_ms) {
             let new = || Probe { named_ms: env.now_ms, ..Probe::default() };
             probes.entry(address).or_insert_with(|| old.remove(&address).unwrap_or_else(new));
         }
-        old.into_values()
-            .filter_map(|probe| probe.link)
-            .for_each(|link| cluster.peers.close_link(link));
+        old.into_values().filter_map(|probe| probe.link).for_each(|link| cluster.close_link(link));
         if !cluster.is_new() && !probes.is_empty() {
             let reached = cluster.nodes().iter().filter(|(_, node)| is_reached(node, cluster));
             let reached: BTreeMap<(&str, u16), NodeId> = reached
@@ -228,7 +226,7 @@ impl Seeds {
     /// Whether the seeds name a node that will probably join soon. Either the address is recent, or
     /// a node of this cluster answers there that this node has forgotten.
     pub(super) fn expects_nodes(&self, cluster: &Cluster, now_ms: u64) -> bool {
-        let patience_ms = cluster.settings.node_timeout_ms.saturating_mul(NEWCOMER_TIMEOUTS);
+        let patience_ms = cluster.settings().node_timeout_ms.saturating_mul(NEWCOMER_TIMEOUTS);
         let is_unknown = |it: &&Probe| it.node.is_none_or(|id| cluster.nodes().find(&id).is_none());
         self.probes.values().filter(is_unknown).any(|probe| match &probe.answer {
             Some(answer) if answer.greeting.stage == (Stage::HasLeft {}) => false,
@@ -288,7 +286,7 @@ impl Seeds {
     /// The answers of all nodes that the seeds name. The error says what is missing.
     pub(super) fn all_answers(&self, cluster: &Cluster) -> Result<Answers<'_>, String> {
         let has_address = |host| self.names.get(host).is_some_and(|it| !it.addresses.is_empty());
-        if let Some(seed) = cluster.settings.seeds.iter().find(|it| !has_address(&it.host)) {
+        if let Some(seed) = cluster.settings().seeds.iter().find(|it| !has_address(&it.host)) {
             return Err(format!("the name {} has no address", seed.host));
         }
         if let Some((address, _)) = self.probes.iter().find(|(_, probe)| probe.answer.is_none()) {
@@ -309,12 +307,12 @@ impl Seeds {
                 continue;
             }
             let is_of_other_cluster = answer.greeting.stage == (Stage::OtherName {})
-                || answer.greeting.is_member() && answer.cluster != cluster.peers.cluster_id();
+                || answer.greeting.is_member() && answer.cluster != cluster.peers().cluster_id();
             if answer.belongs_to(cluster) {
-                if !cluster.peers.is_forbidden(&answer.node, env.now_ms) {
+                if !cluster.peers().is_forbidden(&answer.node, env.now_ms) {
                     self.meet(&answer.address, cluster, env.now_ms);
                 }
-            } else if is_of_other_cluster && cluster.out.is_warning_due(env.now_ms) {
+            } else if is_of_other_cluster && cluster.is_warning_due(env.now_ms) {
                 let Address { ip, bus_port, .. } = &answer.address;
                 log::warn!("cluster-seeds names {ip}:{bus_port}, which is in another cluster.");
             }
@@ -328,6 +326,6 @@ impl Seeds {
         let (at, _) = probed.expect("the address comes from an answer");
         let port = peer.port.max(peer.tls_port);
         // An error means that a handshake is already under way, or that the peer has no port.
-        let _ = cluster.peers.start_handshake(&at.ip().to_string(), port, at.port(), now_ms);
+        let _ = cluster.meet(&at.ip().to_string(), port, at.port(), now_ms);
     }
 }

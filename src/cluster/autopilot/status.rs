@@ -214,11 +214,11 @@ impl Timeline {
     ) -> Status {
         let stale_ms = scaled_ms(STALE_MS, cluster);
         let is_current = self.confirmed_ms.is_some_and(|at_ms| now_ms - at_ms < stale_ms);
-        let has_request = cluster.peers.is_leaving_cluster() || Switch::Balance.is_on(cluster);
+        let has_request = cluster.peers().is_leaving_cluster() || Switch::Balance.is_on(cluster);
         let has_changed = || self.working_nodes != working_nodes(cluster);
         let known = self.status.clone();
         match known.activity {
-            _ if cluster.peers.has_left_cluster() => Status::new(
+            _ if cluster.peers().has_left_cluster() => Status::new(
                 Activity::Left,
                 "this node can be stopped. CLUSTER RESET or a start with seeds lets it join again",
             ),
@@ -227,8 +227,8 @@ impl Timeline {
             _ if Switch::Pause.is_on(cluster) => {
                 Status { activity: Activity::Paused, reason: String::new(), ..known }
             }
-            _ if cluster.settings.has_seeds()
-                && !cluster.routing.has_assigned_slots()
+            _ if cluster.settings().has_seeds()
+                && !cluster.routing().has_assigned_slots()
                 && known.lost_slots == 0 =>
             {
                 Status::forming("this node meets the others")
@@ -237,10 +237,10 @@ impl Timeline {
                 Status { activity: Activity::Waiting, reason: "the planner begins".into(), ..known }
             }
             _ if is_current => known,
-            _ if has_request || cluster.settings.has_seeds() || settings.auto_balance => {
+            _ if has_request || cluster.settings().has_seeds() || settings.auto_balance => {
                 let reason = if cluster.electorate().reaches_majority() {
                     "no planner reaches this node"
-                } else if cluster.settings.is_group() {
+                } else if cluster.settings().is_group() {
                     "most voters are down, out of reach, or have another cluster-name or \
                      cluster-secret: see the server log"
                 } else {

@@ -126,7 +126,7 @@ impl Surveys {
         assert!(self.is_due(now_ms));
         let asked = || {
             let nodes = cluster.nodes().iter();
-            nodes.filter(|&(it, _)| it == cluster.myself() || cluster.peers.takes_messages(it))
+            nodes.filter(|&(it, _)| it == cluster.myself() || cluster.peers().takes_messages(it))
         };
         let working = asked().filter(|(_, node)| !node.is(NodeFlags::FAILING));
         let awaited = working.map(|(_, node)| node.id).collect();

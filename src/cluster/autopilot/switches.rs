@@ -23,7 +23,7 @@ impl Switch {
         let known = self.version(cluster);
         let number = (known.number + 1).max(cluster.unix_ms(now_ms));
         let number = number + ((number % 2) ^ u64::from(is_on));
-        cluster.shared.merge([self.item(Version { number, ..known })], now_ms);
+        cluster.shared_mut().merge([self.item(Version { number, ..known })], now_ms);
     }
 
     fn name(self) -> Text {
@@ -34,7 +34,7 @@ impl Switch {
     }
 
     fn known(self, cluster: &Cluster) -> Option<&Item> {
-        cluster.shared.items().get(&self.name().0)
+        cluster.shared().items().get(&self.name().0)
     }
 
     fn version(self, cluster: &Cluster) -> Version {

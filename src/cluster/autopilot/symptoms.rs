@@ -77,7 +77,7 @@ impl Symptom {
         match self {
             Self::AofFails | Self::SnapshotFails | Self::NodesConfFails | Self::ForcedElection => 0,
             // If the primary has failed, this replica knows that by then.
-            Self::Unlinked => PASSING_MS.saturating_add(cluster.settings.node_timeout_ms),
+            Self::Unlinked => PASSING_MS.saturating_add(cluster.settings().node_timeout_ms),
             _ => PASSING_MS,
         }
     }
@@ -153,7 +153,7 @@ impl Symptoms {
     }
 
     fn of_election(&mut self, cluster: &Cluster, now_ms: u64) -> Option<Symptom> {
-        if let Some(term) = cluster.role.shard().term()
+        if let Some(term) = cluster.role().shard().term()
             && self.forced_epoch.take_if(|epoch| term.epoch >= *epoch).is_some()
             && term.primary == cluster.me().id
         {
@@ -165,9 +165,9 @@ impl Symptoms {
 
 /// Why this node refuses requests, although it runs.
 fn of_service(cluster: &Cluster, now_ms: u64) -> Option<Symptom> {
-    if !cluster.routing.has_assigned_slots() {
+    if !cluster.routing().has_assigned_slots() {
         None
-    } else if cluster.has_slots() && !cluster.role.has_lease(now_ms) {
+    } else if cluster.has_slots() && !cluster.role().has_lease(now_ms) {
         Some(Symptom::NoLease)
     } else if !cluster.electorate().reaches_majority() {
         Some(Symptom::Minority)
@@ -181,7 +181,7 @@ fn of_service(cluster: &Cluster, now_ms: u64) -> Option<Symptom> {
 fn of_promise(cluster: &Cluster) -> Option<Symptom> {
     let members = cluster.members();
     let primary = cluster.nodes().primary_of(cluster.myself()).unwrap_or(cluster.myself());
-    if members.replicas_to_ack() == 0 || !cluster.routing.owns_slots(primary) {
+    if members.replicas_to_ack() == 0 || !cluster.routing().owns_slots(primary) {
         return None;
     }
     if primary != cluster.myself() {

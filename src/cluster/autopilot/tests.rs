@@ -44,7 +44,7 @@ fn no_switch_passes_its_bound() {
             let [node, other] = founded(2);
             let mut node = Node::new(node);
             node.receive(&other, &text, 0);
-            assert_eq!(node.cluster.peers.stats.malformed, malformed, "{number}");
+            assert_eq!(node.cluster.peers().stats.malformed, malformed, "{number}");
         }
     }
 }
@@ -63,11 +63,11 @@ fn a_switch_survives_a_restart_and_goes_on_from_its_bound() {
 #[test]
 fn a_pause_in_the_file_of_the_first_release_becomes_an_item() {
     let [mut cluster, _] = founded(2);
-    cluster.store.set_autopilot_state(r#"1 {"switches":{"pause":7,"balance":0}}"#.into());
+    cluster.set_autopilot_state(r#"1 {"switches":{"pause":7,"balance":0}}"#.into());
     let mut node = Node::new(cluster);
     node.autopilot.store(&mut node.cluster);
     assert!(
-        node.cluster.store.autopilot_state().is_empty() && node.restart().autopilot.is_paused()
+        node.cluster.store().autopilot_state().is_empty() && node.restart().autopilot.is_paused()
     );
 }
 
@@ -78,7 +78,7 @@ fn a_reset_ends_a_pause() {
     autopilot.set_paused(true, &mut cluster, after(0));
     cluster.reset(crate::protocol::ResetKind::Soft, after(0)).unwrap();
     autopilot.take_notices(&mut cluster, after(0));
-    assert!(!autopilot.is_paused() && cluster.store.autopilot_state().is_empty());
+    assert!(!autopilot.is_paused() && cluster.store().autopilot_state().is_empty());
 }
 
 #[test]

@@ -119,14 +119,14 @@ impl Troubles {
     fn watch_primaries(&mut self, cluster: &Cluster, now_ms: u64) {
         self.primaries.retain(|&shard, primary| {
             primary.failover.take_if(|(_, at_ms)| now_ms - *at_ms >= FAILOVER_MS);
-            cluster.leaders.any_node(shard).is_some()
+            cluster.leaders().any_node(shard).is_some()
         });
-        for (shard, index) in cluster.leaders.primaries() {
+        for (shard, index) in cluster.leaders().primaries() {
             let Some(node) = cluster.nodes().get(index) else { continue };
             let id = node.id;
             let known = self.primaries.entry(shard).or_insert(Primary { id, failover: None });
             let former = std::mem::replace(&mut known.id, id);
-            if former != id && cluster.routing.owns_slots(index) {
+            if former != id && cluster.routing().owns_slots(index) {
                 let former = cluster.nodes().with_id(&former).map_or(former.to_string(), name);
                 let text = format!("{} has replaced {former} as primary.", name(node));
                 let trouble = Trouble { kind: TroubleKind::Failover, node: Some(id), text };
@@ -180,7 +180,7 @@ fn of_node(index: NodeIndex, cluster: &Cluster) -> Vec<Trouble> {
     };
     let (name, node) = (name(node), Some(node.id));
     let mut troubles = vec![Trouble { kind, node, text: format!("{name} {words}.") }];
-    if kind != TroubleKind::NoService && cluster.routing.owns_slots(index) {
+    if kind != TroubleKind::NoService && cluster.routing().owns_slots(index) {
         let text = format!("The shard of {name} has no working primary.");
         troubles.push(Trouble { kind: TroubleKind::NoService, node, text });
     }

@@ -25,6 +25,6 @@ impl Autopilot {
             let shard = nodes.replicas_of(primary).chain([primary]);
             shard.filter(|&node| cluster.group().hears(node, now_ms)).count() < size
         };
-        nodes.iter().any(|(node, _)| cluster.routing.owns_slots(node) && is_short(node))
+        nodes.iter().any(|(node, _)| cluster.routing().owns_slots(node) && is_short(node))
     }
 }

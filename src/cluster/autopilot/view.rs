@@ -70,7 +70,7 @@ impl Picture {
         let ids: Vec<NodeId> = nodes.iter().map(|(_, node)| node.id).collect();
         let index_of = |node: NodeIndex| ids.binary_search(&cluster.nodes()[node].id).ok();
         let shard_of = |id: &NodeId| {
-            index_of(cluster.leaders.leader_of(cluster.nodes().find(id)?, &cluster.peers.nodes))
+            index_of(cluster.leaders().leader_of(cluster.nodes().find(id)?, cluster.nodes()))
         };
         let domains =
             number_domains(nodes.iter().map(|(_, it)| (&*it.for_clients.zone, &*it.address.ip)));
@@ -131,9 +131,9 @@ pub(super) fn number_domains<'a>(nodes: impl Iterator<Item = (&'a str, &'a str)>
 }
 
 pub(super) fn shape(settings: Settings, cluster: &Cluster) -> Shape {
-    if !cluster.settings.has_seeds() {
+    if !cluster.settings().has_seeds() {
         Shape::Manual
-    } else if cluster.settings.is_group() {
+    } else if cluster.settings().is_group() {
         Shape::Group
     } else {
         Shape::Shards { replicas: settings.replicas_per_shard.max(cluster.members().acks().least) }
@@ -164,7 +164,7 @@ pub(super) fn name(node: &Node) -> String {
 }
 
 fn is_calm(cluster: &Cluster, now_ms: u64) -> bool {
-    let calm_ms = CALM_MS.min(cluster.settings.node_timeout_ms);
+    let calm_ms = CALM_MS.min(cluster.settings().node_timeout_ms);
     let is_old = |at_ms: u64| now_ms.abs_diff(at_ms) >= calm_ms;
     let is_settled =
         |node: &Node| node.in_handshake() || is_old(node.created_ms) && is_old(node.fail_ms);
@@ -172,7 +172,7 @@ fn is_calm(cluster: &Cluster, now_ms: u64) -> bool {
 }
 
 fn health(node: &Node, has_report: bool, cluster: &Cluster, now_ms: u64) -> Health {
-    let overdue_ms = cluster.settings.node_timeout_ms.saturating_mul(OVERDUE_TIMEOUTS);
+    let overdue_ms = cluster.settings().node_timeout_ms.saturating_mul(OVERDUE_TIMEOUTS);
     let since_ms = node.fail_ms.max(node.created_ms).max(node.data_received_ms);
     match (node.is(NodeFlags::FAILING), has_report) {
         (false, true) => Health::Up,
@@ -192,7 +192,7 @@ fn primary_in_view(node: NodeIndex, cluster: &Cluster) -> Option<NodeIndex> {
 
 /// Ignores the winner of a shard's last election if that winner has moved to another shard.
 fn leader_in_view(node: NodeIndex, cluster: &Cluster) -> NodeIndex {
-    let leader = cluster.leaders.leader_of(node, &cluster.peers.nodes);
+    let leader = cluster.leaders().leader_of(node, cluster.nodes());
     if cluster.nodes()[leader].shard == cluster.nodes()[node].shard {
         leader
     } else {

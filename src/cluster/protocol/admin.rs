@@ -7,12 +7,13 @@ use std::fmt;
 
 use base::slots::{Slot, all_slots};
 use base::text::error_text;
-use consensus::slot_map::{Command, Keys, Reason, Refusal, Slots};
+use consensus::slot_map::{Command, Leftovers, Reason, Refusal, Slots};
 
 use crate::protocol::slot_states::{span_of, to_set, to_slots};
 use crate::protocol::wire::message::Message;
 use crate::protocol::{
-    Cluster, Env, Epoch, KeyState, NodeFlags, NodeId, NodeIndex, SlotSet, SlotState, Todo,
+    Cluster, ClusterId, Ends, Env, Epoch, HandshakeError, KeyState, NoFailover, NodeFlags, NodeId,
+    NodeIndex, SlotSet, SlotState, Todo,
 };
 
 /// The reason for refusing an operation. `Display` gives Redis's message, without the error code.
@@ -337,7 +338,7 @@ impl Cluster {
         }
         match self.execute(Command::SetNode(shard), &slots, env) {
             Err(Refusal { reason: Reason::AwaitsGive, .. }) => {
-                self.slot_states.demand(slot, until_ms);
+                self.change_slots(|states| states.demand(slot, until_ms));
                 self.send_demands(env);
                 Ok(())
             }
@@ -383,7 +384,73 @@ impl Cluster {
         }
     }
 
+    // ---- members
+
+    /// Lets a primary lower its write quorum to the new value of `min-replicas-to-ack`.
+    pub fn allow_fewer_acks(&mut self) {
+        self.with_role(|role, cx| role.allow_fewer_acks(cx));
+    }
+
+    /// Lets a replica leave the members of this shard within the next `valid_ms`.
+    pub(crate) fn release_member(&mut self, replica: NodeId, valid_ms: u64, now_ms: u64) {
+        self.with_role(|role, cx| role.release_member(replica, valid_ms, now_ms, cx));
+    }
+
+    /// Begins a manual failover in a failover group (SENTINEL FAILOVER). A replica takes over
+    /// itself, and a primary asks the first suitable node of `replicas`.
+    pub fn fail_over_group(&mut self, replicas: &[NodeId], env: Env) -> Result<(), NoFailover> {
+        self.with_role(|role, cx| role.fail_over_group(replicas, env, cx))
+    }
+
+    // ---- DEBUG
+
+    /// Closes the links with a node (DEBUG CLUSTERLINK KILL).
+    pub fn kill_links(&mut self, node: NodeIndex, ends: Ends) {
+        self.peers.kill_links(node, ends);
+    }
+
+    /// Stops or resumes the pings to random nodes.
+    pub fn disable_random_ping(&mut self, is_disabled: bool) {
+        self.peers.disabled.random_ping = is_disabled;
+    }
+
+    /// Stops or resumes the reconnection of broken links.
+    pub fn disable_reconnection(&mut self, is_disabled: bool) {
+        self.peers.disabled.reconnection = is_disabled;
+    }
+
     // ---- nodes
+
+    /// Starts a handshake with the node at an address (MEET).
+    pub fn meet(
+        &mut self,
+        ip: &str,
+        port: u16,
+        bus_port: u16,
+        now_ms: u64,
+    ) -> Result<(), HandshakeError> {
+        self.peers.start_handshake(ip, port, bus_port, now_ms)
+    }
+
+    /// Expires old failure reports about a node, and counts the rest (COUNT-FAILURE-REPORTS).
+    pub fn count_failure_reports(&mut self, node: NodeIndex, now_ms: u64) -> usize {
+        self.peers.count_failure_reports(node, now_ms, &self.settings)
+    }
+
+    /// Stores the ID of the cluster that this new node joins or founds.
+    pub(crate) fn set_cluster_id(&mut self, id: ClusterId) {
+        self.peers.set_cluster_id(id);
+    }
+
+    /// Stores whether this node wants to leave the cluster. The autopilot does the work.
+    pub fn set_leaving_cluster(&mut self, is_leaving: bool) {
+        self.peers.set_leaving_cluster(is_leaving);
+    }
+
+    /// Keeps gossip from adding a node for `seconds`.
+    pub(crate) fn forbid(&mut self, id: NodeId, seconds: u64, now_ms: u64) {
+        self.peers.forbid(id, seconds, now_ms, &self.settings);
+    }
 
     /// Removes a node, and keeps gossip from adding it again for a while (FORGET). Also succeeds
     /// if the node was already forgotten at another node's request, or is only known as a member.
@@ -423,8 +490,9 @@ impl Cluster {
             return Err(AdminError::ResetNeedsEmpty);
         }
         self.forget_everything(kind, env);
-        self.slot_states.relabel(&with_keys, Keys::Discarded);
-        self.update_slots();
+        if !with_keys.is_empty() {
+            self.discard_leftovers(Leftovers::Abandoned, env);
+        }
         Ok(())
     }
 

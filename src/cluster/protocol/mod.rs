@@ -31,11 +31,12 @@
 //! |---|---|
 //! | `start.rs` | a new node, the founding of a cluster, and nodes.conf |
 //! | `turn.rs` | the cron and the end of a turn |
-//! | `receive.rs` | packets and messages |
+//! | `receive.rs` | links, packets and messages |
 //! | `transitions.rs` | each change of this node's role or shard |
 //! | `ownership.rs` | the slot map's changes, questions and answers |
 //! | `moves.rs` | the steps of a migration, and the entries in the log |
 //! | `admin.rs` | the commands of an operator and of the autopilot |
+//! | `routing/derive.rs` | the derivation of the slot table, after each change of its inputs |
 //!
 //! Invariants between the parts (`Cluster::check`):
 //! 1. The slot map belongs to the shard of this node.
@@ -90,6 +91,7 @@ pub use self::peers::{
 pub use self::redis_rules::Program;
 use self::redis_rules::RedisRules;
 pub use self::role::{Gap, Group, Handover, Members, NoFailover, Obstacle, Role, Standing, Writes};
+use self::routing::SlotSource;
 pub use self::routing::{Census, Query, Route, Router, Routing, SlotTable, State};
 pub use self::settings::{EndpointType, Seed, Settings};
 use self::shared::Shared;
@@ -133,24 +135,79 @@ pub struct Env<'a> {
 }
 
 /// The cluster as one node sees it.
+///
+/// A shared reference is a read-only view of all parts. Changes go through named operations,
+/// because most of them concern several parts, whose invariants only this type can keep.
 pub struct Cluster {
-    pub settings: Settings,
-    pub peers: Peers,
-    pub leaders: Leaders,
-    pub role: Role,
-    pub slot_states: SlotStates,
-    pub routing: Routing,
-    pub store: Store,
-    pub leaving: Leaving,
-    pub libraries: Libraries,
-    pub shared: Shared,
+    settings: Settings,
+    peers: Peers,
+    leaders: Leaders,
+    role: Role,
+    slot_states: SlotSource,
+    routing: Routing,
+    store: Store,
+    leaving: Leaving,
+    libraries: Libraries,
+    shared: Shared,
     entries: Entries,
     ownership: Ownership,
-    pub out: Outbox,
+    out: Outbox,
     rng: Rng,
 }
 
 impl Cluster {
+    // ---- the parts, for reading
+
+    #[inline]
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    #[inline]
+    pub fn peers(&self) -> &Peers {
+        &self.peers
+    }
+
+    #[inline]
+    pub fn leaders(&self) -> &Leaders {
+        &self.leaders
+    }
+
+    #[inline]
+    pub fn role(&self) -> &Role {
+        &self.role
+    }
+
+    #[inline]
+    pub fn slot_states(&self) -> &SlotStates {
+        &self.slot_states
+    }
+
+    #[inline]
+    pub fn routing(&self) -> &Routing {
+        &self.routing
+    }
+
+    #[inline]
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    #[inline]
+    pub fn leaving(&self) -> &Leaving {
+        &self.leaving
+    }
+
+    #[inline]
+    pub fn shared(&self) -> &Shared {
+        &self.shared
+    }
+
+    /// The cluster-wide items, for changing. No other part depends on their content.
+    pub fn shared_mut(&mut self) -> &mut Shared {
+        &mut self.shared
+    }
+
     // ---- frequent questions
 
     #[inline]
@@ -217,7 +274,7 @@ impl Cluster {
 
     // ---- calls of a part with its context
 
-    pub fn with_peers<R>(&mut self, call: impl FnOnce(&mut Peers, &mut peers::Context) -> R) -> R {
+    fn with_peers<R>(&mut self, call: impl FnOnce(&mut Peers, &mut peers::Context) -> R) -> R {
         let Cluster { settings, peers, routing, role, out, .. } = self;
         call(peers, &mut peers::Context { settings, routing, shard: role.shard(), out })
     }
@@ -231,7 +288,7 @@ impl Cluster {
         call(leaders, &mut leaders::Context { settings, peers, routing, shard, store, out })
     }
 
-    pub fn with_role<R>(&mut self, call: impl FnOnce(&mut Role, &mut role::Context) -> R) -> R {
+    fn with_role<R>(&mut self, call: impl FnOnce(&mut Role, &mut role::Context) -> R) -> R {
         let mut cx = role::Context {
             settings: &self.settings,
             peers: &mut self.peers,
@@ -246,7 +303,7 @@ impl Cluster {
         call(&mut self.role, &mut cx)
     }
 
-    pub fn with_leaving<R>(
+    fn with_leaving<R>(
         &mut self,
         call: impl FnOnce(&mut Leaving, &mut leaving::Context) -> R,
     ) -> R {

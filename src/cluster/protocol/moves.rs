@@ -13,15 +13,18 @@
 
 use base::bounds::Bounds;
 use base::format;
+use base::slots::Slot;
 use consensus::slot_map::{Command, Gossip, Keys, Reason};
 use serde::{Deserialize, Serialize};
 
 use super::entries::{Entry, EntrySource};
 use super::leaving::Batch;
+use super::shared::{Change, Version};
 use crate::protocol::leaders::{Known, SharedRecord};
 use crate::protocol::slot_states::to_slots;
 use crate::protocol::{
-    Cluster, Env, Import, Leaving, MigrationId, NodeIndex, ShardId, SlotSet, Todo,
+    Cluster, Env, Import, KeyNames, Leaving, LibraryTexts, MigrateStep, MigrationId, NodeId,
+    NodeIndex, ShardId, SlotSet, SlotStates, Todo,
 };
 
 /// What the source sends on the connection of the migration when its give is committed.
@@ -60,7 +63,40 @@ impl Cluster {
         Some(format::encode(&Give { map, records }))
     }
 
+    /// Tells a target that has asked for slots why they do not come.
+    pub fn refuse_export(&mut self, id: MigrationId, target: &NodeId, reason: &str) {
+        self.peers.refuse_export(id, target, reason);
+    }
+
+    // ---- the source of a MIGRATE (`leaving.rs`)
+
+    /// Decides about the MIGRATE of `client`. With `copies`, the keys stay on this node.
+    pub fn migrate_step(
+        &mut self,
+        slot: Slot,
+        keys: &KeyNames,
+        client: u64,
+        copies: bool,
+    ) -> MigrateStep {
+        self.with_leaving(|leaving, cx| leaving.migrate_step(slot, keys, client, copies, cx))
+    }
+
+    /// Logs that keys are leaving. The MIGRATE of `client` waits for the commit until `until_ms`.
+    pub fn begin_leaving(&mut self, slot: Slot, keys: KeyNames, client: u64, until_ms: u64) {
+        self.with_leaving(|leaving, cx| leaving.begin_leaving(slot, keys, client, until_ms, cx));
+    }
+
+    /// Ends a MIGRATE. The keys `in_doubt` stay leaving, because their replies are missing.
+    pub fn end_leaving(&mut self, slot: Slot, in_doubt: &[&[u8]]) {
+        self.with_leaving(|leaving, cx| leaving.end_leaving(slot, in_doubt, cx));
+    }
+
     // ---- the target
+
+    /// Asks the owner of slots to send them. The request is not repeated.
+    pub fn ask_for_export(&mut self, id: MigrationId, source: NodeIndex, slots: SlotSet) {
+        self.peers.ask_for_export(id, source, slots);
+    }
 
     /// Hides slots for the keys that will arrive. Returns false while the slots have older keys, or
     /// while this shard keeps a copy of one.
@@ -83,9 +119,8 @@ impl Cluster {
     pub fn close_import(&mut self, id: MigrationId) {
         if self.slot_states.is_receiving(id) {
             let slots = self.slot_states.slots_of_import(id);
-            self.slot_states.change(|map| map.on_disconnected(&slots));
+            self.change_slots(|states| states.change(|map| map.on_disconnected(&slots)));
             self.change_imports(|imports| imports.retain(|import| import.id != id));
-            self.update_slots();
         }
     }
 
@@ -117,7 +152,7 @@ impl Cluster {
     fn change_imports(&mut self, change: impl FnOnce(&mut Vec<Import>)) {
         let mut imports = self.slot_states.imports().to_vec();
         change(&mut imports);
-        self.slot_states.set_imports(imports);
+        self.change_slots(|states| states.set_imports(imports));
         self.log_imports();
     }
 
@@ -126,6 +161,30 @@ impl Cluster {
             self.entries
                 .queue_entry(Entry::Imports { imports: self.slot_states.imports().to_vec() });
         }
+    }
+
+    // ---- function libraries, and other cluster-wide items
+
+    /// Answers [`Action::SendLibraries`](super::Action::SendLibraries).
+    pub fn send_libraries(&mut self, to: NodeId, texts: LibraryTexts) {
+        self.libraries.send_libraries(to, texts, &mut self.peers);
+    }
+
+    /// Call this after [`Action::CopyLibraries`](super::Action::CopyLibraries). Returns whether no
+    /// further copy will follow.
+    pub fn note_libraries_copied(&mut self) -> bool {
+        self.libraries.note_libraries_copied(&self.peers.nodes, &self.routing)
+    }
+
+    /// Begins the first phase of a client's change of items. `nonce` is a random number.
+    pub fn begin_shared_change(&mut self, client: u64, nonce: u64) {
+        self.shared.begin_change(client, nonce, &mut self.peers);
+    }
+
+    /// Begins the second phase, which sends the written items to all nodes. `reply` is for the
+    /// client, when they have confirmed.
+    pub fn spread_shared_change(&mut self, change: Change, version: Version, reply: Vec<u8>) {
+        self.shared.spread(change, version, reply, &mut self.peers);
     }
 
     /// Asks for the function libraries, if this is the time for it. The cron repeats the question.
@@ -145,12 +204,11 @@ impl Cluster {
     /// A primary of Valkey tells this replica that an import begins.
     pub fn on_import_start(&mut self, import: Import) {
         if self.slot_states.led_term().is_none() {
-            self.slot_states.relabel(&import.slots, Keys::Discarded);
+            self.change_slots(|states| states.relabel(&import.slots, Keys::Discarded));
             self.change_imports(|imports| {
                 imports.retain(|old| !old.slots.intersects(&import.slots));
                 imports.push(import);
             });
-            self.update_slots();
         }
     }
 
@@ -162,10 +220,9 @@ impl Cluster {
             && is_taken
             && self.slot_states.led_term().is_none()
         {
-            self.slot_states.relabel(&import.slots, Keys::Unstamped);
+            self.change_slots(|states| states.relabel(&import.slots, Keys::Unstamped));
         }
         self.change_imports(|imports| imports.retain(|import| import.id != id));
-        self.update_slots();
     }
 
     // ---- the log of a primary
@@ -200,11 +257,11 @@ impl Cluster {
             || self.role.has_members() && !(self.role.shard().is_primary() && has_mark)
         {
             // The next term begins with the records of all slots.
-            self.slot_states.step_down();
+            self.change_slots(SlotStates::step_down);
             return Vec::new();
         }
-        let entries =
-            queued.into_iter().chain(self.slot_states.take_entries().into_iter().map(Entry::Slots));
+        let slot_entries = self.change_slots(SlotStates::take_entries);
+        let entries = queued.into_iter().chain(slot_entries.into_iter().map(Entry::Slots));
         // The next turn learns where the entries end.
         self.mark(Todo::SLOTS);
         entries.map(|entry| entry.to_text(self.me().shard)).collect()
@@ -221,7 +278,7 @@ impl Cluster {
     pub fn clear_entries(&mut self) {
         self.entries.drop_mark();
         self.leaving = Leaving::default();
-        self.slot_states.on_log_dropped();
+        self.change_slots(SlotStates::on_log_dropped);
         self.mark(Todo::SLOTS);
     }
 
@@ -229,7 +286,6 @@ impl Cluster {
     pub fn replace_entries(&mut self, entries: &[Box<[u8]>], now_ms: u64) {
         self.clear_entries();
         entries.iter().for_each(|text| self.apply_entry(text, EntrySource::Primary, now_ms));
-        self.update_slots();
     }
 
     /// Applies the entries of a snapshot among the data files of this node.
@@ -254,17 +310,16 @@ impl Cluster {
             Entry::Leaving { slot, batch, target, keys } => {
                 self.leaving.set_leaving(slot, Batch::new(batch, target, keys));
             }
-            Entry::Slots(records) => {
+            Entry::Slots(records) => self.change_slots(|states| {
                 if origin == EntrySource::Primary {
-                    self.slot_states.drop_reopened();
+                    states.drop_reopened();
                 }
-                self.slot_states.on_entry(shard, records);
-                self.update_slots();
-            }
+                states.on_entry(shard, records);
+            }),
             // An import ends with the process of its primary. A replica may continue its log.
             Entry::Imports { .. } if origin == EntrySource::Files && self.me().is_primary() => {}
             Entry::Imports { .. } if self.slot_states.led_term().is_some() => {}
-            Entry::Imports { imports } => self.slot_states.set_imports(imports),
+            Entry::Imports { imports } => self.change_slots(|states| states.set_imports(imports)),
         }
     }
 }

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 
 use base::slots::{Slot, all_slots};
 use consensus::slot_map::{
-    Command, Context, End, Gossip, Keys, Kind, Question, Questions, Ranges, Refusal, Route, Slots,
-    Span, Status,
+    Command, Context, End, Gossip, Keys, Kind, Leftovers, Question, Questions, Ranges, Refusal,
+    Route, Slots, Span, Status,
 };
 
 use crate::protocol::leaders::Known;
 use crate::protocol::routing::{Open, Row};
-use crate::protocol::slot_states::{span_of, to_set, to_slots};
+use crate::protocol::slot_states::{Changes, to_set, to_slots};
 use crate::protocol::wire::message::{Message, SlotAnswers, SlotQuestions};
 use crate::protocol::{
-    Action, Cluster, Env, Epoch, KeyState, LinkId, LogProgress, NodeFlags, NodeIndex, Service,
-    ShardId, SlotKeys, SlotSet, SlotStates, Todo, Urgency,
+    Action, Cluster, Env, KeyState, LinkId, LogProgress, NodeFlags, NodeIndex, Service, ShardId,
+    SlotKeys, SlotSet, SlotStates, Todo, Urgency,
 };
 
 /// A node sends its whole map at most this often between two cron runs. After many failovers at
@@ -83,41 +83,6 @@ impl Cluster {
 
     // ---- calls of the slot map
 
-    /// Calls the slot map with the facts that it needs, and then updates the slot table.
-    pub(super) fn with_slot_map<R>(
-        &mut self,
-        env: Env,
-        call: impl FnOnce(&mut SlotStates, &Context<'_, ShardId>) -> R,
-    ) -> R {
-        self.update_slots();
-        let config_epoch = self.me().config_epoch.0;
-        let max_epoch = self.leaders.max_epoch(self.nodes()).0;
-        let peers = self.slot_states.peer_shards(env.now_ms, &self.leaders, self.nodes());
-        let is_group = self.settings.is_group();
-        let has_lease = self.role.has_lease(env.now_ms) && self.may_write_versions();
-        let is_cluster_up = self.routing.size() > 0 && self.electorate().reaches_majority();
-        let leaving = &self.leaving;
-        let is_occupied =
-            |&slot: &Slot| !is_group && env.keys.keys_in_slot(slot) > 0 || leaving.has_batch(slot);
-        let occupied = |span: Span| {
-            let slots = (span.first()..=span.last()).map(Slot).filter(is_occupied);
-            slots.map(|slot| (span_of(slot), ())).collect()
-        };
-        let cx = Context {
-            peers: &peers,
-            occupied: &occupied,
-            has_lease,
-            is_cluster_up,
-            knows_foreign_node: self.leaders.is_mixed(),
-            config_epoch,
-            // So the slots of one reshard get equal versions, and stay one range in the map.
-            others_epoch: max_epoch - u64::from(config_epoch == max_epoch && max_epoch > 0),
-        };
-        let result = call(&mut self.slot_states, &cx);
-        self.update_slots();
-        result
-    }
-
     /// Executes a command of the slot map for all of `slots`, or for none.
     pub(super) fn execute(
         &mut self,
@@ -140,29 +105,17 @@ impl Cluster {
 
     // ---- the slot table
 
-    /// Brings the slot table up to date with the map and with the primaries of the shards.
-    pub(super) fn update_slots(&mut self) {
-        let has_new_leaders = self.out.todo.contains(Todo::LEADERS) && self.update_leaders();
-        if !has_new_leaders && !self.slot_states.has_changes() {
-            return;
-        }
-        let changes = self.slot_states.take_changes();
-        let slots = if has_new_leaders { Slots::all() } else { changes.slots };
-        let mut statuses = self.slot_states.statuses(&slots);
-        if self.slot_states.name_ends(&statuses) {
-            statuses = self.slot_states.statuses(&slots);
-        }
-        // A new term or force must exceed all numbers in the map.
-        let versions = statuses.iter().filter_map(|(_, status)| status.newest);
-        let terms = self.slot_states.map().terms().0.values().copied();
-        let greatest = versions.map(|it| it.forces.max(it.epoch)).chain(terms).max();
-        self.leaders.note_epoch(Epoch(greatest.unwrap_or(0)));
-        let is_replaced = self.router().is_replaced();
-        let rows = statuses.filter_map(|status| Some(self.router().row_of(status, is_replaced)));
-        let changed = self.routing.update_rows(&rows);
-        self.on_new_rows(&changed, &statuses);
-
+    /// Reacts to a change of the slot map, after `routing/derive.rs` has updated the slot table.
+    /// `rows` has the old and the new value of each changed row.
+    pub(super) fn on_routing_change(
+        &mut self,
+        changes: &Changes,
+        rows: &Ranges<(Row, Row)>,
+        statuses: &Ranges<Status<ShardId>>,
+    ) {
+        self.on_new_rows(rows, statuses);
         self.mark(Todo::SLOTS);
+
         let may_announce = self.ownership.quiet_ticks == 0;
         if changes.has_gained && self.bump_epoch() && may_announce {
             self.mark(Todo::ANNOUNCE);
@@ -170,23 +123,6 @@ impl Cluster {
         if !changes.announced.is_empty() && may_announce {
             self.announce_versions(&changes.announced);
         }
-        // An ended shard changes the map again.
-        self.update_slots();
-    }
-
-    /// Returns whether any shard has a new leader.
-    fn update_leaders(&mut self) -> bool {
-        self.out.todo.remove(Todo::LEADERS);
-        let slots = self.routing.slots();
-        let Some(ends) = self.leaders.update(&self.peers.nodes, |node| slots.count_of(node) > 0)
-        else {
-            return false;
-        };
-        for (shard, end) in ends {
-            self.slot_states.on_shard_end(shard, end);
-        }
-        self.slot_states.on_new_leaders(|shard| self.leaders.primary(shard).is_some());
-        true
     }
 
     fn on_new_rows(&mut self, rows: &Ranges<(Row, Row)>, statuses: &Ranges<Status<ShardId>>) {
@@ -227,7 +163,7 @@ impl Cluster {
             Some(Open::MigratingTo(_)) => Urgency::Sync,
             Some(Open::ImportingFrom(_)) | None => Urgency::Write,
         };
-        self.slot_states.change_count.note(urgency);
+        self.slot_states.note_unsaved_change(urgency);
     }
 
     /// A primary with its first slots becomes a target for replica migration (Redis:
@@ -279,10 +215,7 @@ impl Cluster {
     }
 
     pub fn note_log_progress(&mut self, progress: LogProgress, now_ms: u64) {
-        self.slot_states.note_progress(progress, now_ms);
-        if self.slot_states.has_changes() {
-            self.mark(Todo::SLOTS);
-        }
+        self.change_slots(|states| states.note_progress(progress, now_ms));
     }
 
     pub(super) fn slots_cron(&mut self, env: Env) {
@@ -292,7 +225,7 @@ impl Cluster {
         if self.router().is_replaced() && self.peers.nodes.len() == 1 {
             self.begin_own_term();
         }
-        self.slot_states.ask_again();
+        self.change_slots(SlotStates::ask_again);
         self.mark(Todo::LEADERS | Todo::SLOTS);
         self.send_demands(env);
     }
@@ -300,7 +233,7 @@ impl Cluster {
     /// Does the work of [`Todo::SLOTS`].
     pub(super) fn poll_slots(&mut self, env: Env) {
         self.follow_role(env);
-        self.update_slots();
+        self.refresh_leaders();
         self.out.todo.remove(Todo::SLOTS);
         if self.may_write_versions() || self.slot_states.led_term().is_none() {
             if self.redis_rules().lacks_config_epoch() {
@@ -378,51 +311,36 @@ impl Cluster {
         }
     }
 
-    /// A replica may win in a new shard before it has synchronized there. Its keys in the slots of
-    /// its former shard are only copies. Any other key may exist nowhere else.
-    pub(super) fn discard_keys_of_former_shard(&mut self, env: Env) {
-        let former = env.copied.former_shard.filter(|&it| it != self.me().shard);
-        let owner = former.and_then(|shard| self.leaders.primary(shard));
-        let owned = owner
-            .and_then(|owner| self.routing.slots().owned_by(owner))
-            .cloned()
-            .unwrap_or_default();
-        let slots: SlotSet = owned.iter().filter(|&slot| env.keys.keys_in_slot(slot) > 0).collect();
-        if !slots.is_empty() && !self.settings.is_group() {
-            log::warn!("Deleting the keys that this node has copied in its former shard");
-            self.slot_states.relabel(&slots, Keys::Discarded);
+    /// Lets the slot map discard the keys that this node has brought from another shard. The
+    /// primary deletes them in slices as soon as it leads. Returns whether there are any.
+    pub(super) fn discard_leftovers(&mut self, leftovers: Leftovers<ShardId>, env: Env) -> bool {
+        if self.settings.is_group() {
+            // The keys of a failover group belong to no slot, so any slot stands for all of them.
+            let drops_keys = leftovers == Leftovers::Abandoned && !self.has_slots();
+            if drops_keys {
+                self.out.actions.push(Action::DropSlotKeys(Slot(0)));
+            }
+            return drops_keys;
         }
+
+        let discarded = self.with_slot_map(env, |states, cx| {
+            states.change(|map| map.discard_leftovers(leftovers, cx))
+        });
+        !discarded.is_empty()
     }
 
-    /// nodes.conf names a new shard before the data files have lost the keys of the former one. So
-    /// a primary may start with keys that it has given up. Returns whether that is the case.
-    pub(super) fn discard_keys_of_old_files(&mut self) -> bool {
+    /// Whether the data files are from a shard that this node has left. That happens because
+    /// nodes.conf names the new shard before the data files have lost the keys of the former one.
+    pub(super) fn has_files_of_former_shard(&self) -> bool {
         let shard = self.slot_states.shard_of_foreign_log();
-        if !shard.is_some_and(|shard| self.ownership.former_shards.contains(&shard)) {
-            return false;
-        }
-        log::info!("The data files are from a shard that this node has left. Deleting its keys");
-        self.discard_keys_of_others();
-        true
-    }
-
-    /// Deletes the keys in all slots that this shard does not own.
-    pub(super) fn discard_keys_of_others(&mut self) {
-        if !self.settings.is_group() {
-            let slots = self.slot_states.select(|state| state.service == Service::Elsewhere);
-            self.slot_states.relabel(&slots, Keys::Discarded);
-            self.update_slots();
-        } else if !self.has_slots() {
-            // In a group, each slot stands for all keys.
-            self.out.actions.push(Action::DropSlotKeys(Slot(0)));
-        }
+        shard.is_some_and(|shard| self.ownership.former_shards.contains(&shard))
     }
 
     // ---- gossip, questions and answers
 
     pub(super) fn on_map_digest(&mut self, sender: NodeIndex, digest: u64) {
         self.peers.nodes[sender].map_digest = Some(digest);
-        self.update_slots();
+        self.refresh_leaders();
         let own = self.slot_states.map_digest();
         if digest != own && self.ownership.sent_maps < MAPS_PER_TICK_MAX {
             self.ownership.sent_maps += 1 + self.slot_states.map_len() / RANGES_PER_MAP;
@@ -467,10 +385,8 @@ impl Cluster {
         ended: &BTreeMap<ShardId, End>,
         wants_reply: bool,
     ) {
-        self.slot_states.on_gossip(map);
-        self.update_slots();
-        self.slot_states.learn_ends(ended, &self.leaders);
-        self.update_slots();
+        self.change_slots(|states| states.on_gossip(map));
+        self.learn_ends(ended);
         if wants_reply
             && self.slot_states.shared_map(&Slots::all(), &self.leaders, &self.peers.nodes) != *map
         {
@@ -482,7 +398,7 @@ impl Cluster {
         for (to, questions) in questions {
             let Some(primary) = self.leaders.primary(to) else { continue };
             if !self.nodes()[primary].is_heard() {
-                self.slot_states.note_unheard(to, env.now_ms);
+                self.change_slots(|states| states.note_unheard(to, env.now_ms));
             }
             let copies = to_set(&questions.body.select(|it| matches!(it, Question::Release(_))));
             let has_keys = copies.iter().any(|slot| env.keys.keys_in_slot(slot) > 0);
@@ -518,7 +434,7 @@ impl Cluster {
         }
         let SlotQuestions { shard, questions, has_keys, .. } = asked;
         if shard == self.me().shard {
-            return self.slot_states.on_gossip(&questions.gossip);
+            return self.change_slots(|states| states.on_gossip(&questions.gossip));
         }
         // Until nodes.conf has the take, a restart could make this node forget it.
         let is_saved = !self.store.has_failed() || !has_keys;
@@ -552,10 +468,16 @@ impl Cluster {
         }
         let SlotAnswers { shard, answers, ended, records, is_loading, .. } = answered;
         self.with_leaders(|leaders, cx| leaders.on_records(records, cx));
-        self.slot_states.on_answers(shard, &answers, is_loading, now_ms);
-        self.update_slots();
-        self.slot_states.learn_ends(&ended, &self.leaders);
+        self.change_slots(|states| states.on_answers(shard, &answers, is_loading, now_ms));
+        self.learn_ends(&ended);
         self.mark(Todo::SLOTS);
+    }
+
+    /// Learns from a peer which shards have ended. A shard with a known node has not.
+    fn learn_ends(&mut self, ended: &BTreeMap<ShardId, End>) {
+        let mut ended = ended.clone();
+        ended.retain(|&shard, _| self.leaders.any_node(shard).is_none());
+        self.change_slots(|states| states.learn_ends(&ended));
     }
 }
 

@@ -1,32 +1,97 @@
 //! Passes each incoming packet to the parts that it concerns (Redis: clusterProcessPacket). If the
 //! sender is unknown, only heartbeats and greetings are processed, because handshakes need them.
 
+use std::net::SocketAddr;
+
 use base::bounds::Bounds;
 use base::format;
 use consensus::shard::Term;
 
 use super::leaders::VoteRequest;
 use super::peers::Received;
+use super::redis_rules;
 use super::wire::{bounds_of, decode};
 use crate::protocol::leaders::{Candidacy, Held, SharedRecord};
 use crate::protocol::wire::message::{Message, UNSIGNED};
-use crate::protocol::wire::{Body, Extension, Gossip, Header, Heartbeat, Malformed, Packet};
+use crate::protocol::wire::{
+    Body, Extension, Gossip, Header, Heartbeat, Malformed, MessageKind, Packet,
+};
 use crate::protocol::{
     Action, Cluster, Env, Epoch, LinkId, NodeFlags, NodeId, NodeIndex, Notice, Role, Sender,
-    ShardId, State,
+    ShardId, Signing, State,
 };
 
 impl Cluster {
+    // ---- links
+
+    /// Adds a link that another node has opened.
+    pub fn link_accepted(&mut self, peer_ip: &str, local_ip: &str, now_ms: u64) -> LinkId {
+        self.peers.link_accepted(peer_ip, local_ip, now_ms)
+    }
+
+    /// Notes that a link could not be connected. Call [`Cluster::link_closed`] afterwards.
+    pub fn link_failed(&mut self, link: LinkId, is_refused: bool) {
+        self.peers.link_failed(link, is_refused);
+    }
+
+    /// Removes a link that broke or could not be connected.
+    pub fn link_closed(&mut self, link: LinkId) {
+        self.peers.link_closed(link);
+    }
+
+    /// Records the size of a link's send queue, for CLUSTER LINKS and the send buffer limit.
+    pub fn note_link_queue(&mut self, link: LinkId, queued_bytes: usize, allocated_bytes: usize) {
+        self.peers.note_link_queue(link, queued_bytes, allocated_bytes);
+    }
+
+    /// Reconnects at once to the node from which a packet has just arrived on `link`, if there is
+    /// no link to that node.
+    pub fn dial_back(&mut self, link: LinkId, now_ms: u64) {
+        self.peers.dial_back(link, now_ms);
+    }
+
+    /// Opens a link to a seed. It carries only greetings, and so adds no node to any table.
+    pub(crate) fn open_probe(&mut self, address: SocketAddr, now_ms: u64) -> LinkId {
+        self.peers.open_probe(address, now_ms)
+    }
+
+    /// Closes a link from this side.
+    pub(crate) fn close_link(&mut self, link: LinkId) {
+        self.peers.close_link(link);
+    }
+
     /// Completes a link that this node has opened.
     pub fn link_connected(&mut self, link: LinkId, peer_ip: &str, local_ip: &str, env: Env) {
         self.peers.on_connected(link, peer_ip, local_ip, env.now_ms, &mut self.out);
+    }
+
+    // ---- packets
+
+    /// Sets how this node signs its messages, and which signatures it demands from other nodes.
+    pub fn set_signing(&mut self, signing: Signing) {
+        self.peers.signing = signing;
+    }
+
+    /// Counts a packet that the bus has dropped on purpose (DEBUG DROP-CLUSTER-PACKET-FILTER).
+    pub fn count_dropped_packet(&mut self, kind: MessageKind) {
+        self.peers.stats.received[kind as usize] += 1;
+    }
+
+    /// Counts a packet whose length or signature is so wrong that the bus cannot pass it on.
+    pub fn count_malformed_packet(&mut self) {
+        self.peers.stats.malformed += 1;
+    }
+
+    /// Counts and logs a message of the autopilot that this node cannot read.
+    pub(crate) fn note_unreadable(&mut self, sender: NodeId, error: &format::Error, now_ms: u64) {
+        self.peers.note_unreadable(sender, error, now_ms, &mut self.out);
     }
 
     /// Handles one complete packet. A malformed packet is counted and ignored. If packet boundaries
     /// are lost, the link is closed.
     pub fn receive(&mut self, link: LinkId, packet: &[u8], env: Env) {
         self.process_packet(link, packet, env);
-        self.update_slots();
+        self.refresh_leaders();
     }
 
     fn process_packet(&mut self, link: LinkId, packet: &[u8], env: Env) {
@@ -150,7 +215,7 @@ impl Arrival<'_> {
             }
             Body::Update { node, config_epoch, slots } => {
                 if let Some(about) = cluster.nodes().find(&node) {
-                    cluster.on_update(about, config_epoch, &slots, env);
+                    redis_rules::on_update(cluster, about, config_epoch, &slots, env);
                 }
             }
             Body::MfStart => cluster.with_role(|role, cx| role.on_manual_start(sender, env, cx)),
@@ -247,7 +312,7 @@ impl Arrival<'_> {
             cluster.redis_rules().shard_of_foreign(sender, announced, header).unwrap_or(shard);
         cluster.set_shard(sender, shard);
         self.learn_shard_of_primary(shard, cluster);
-        cluster.process_claims(sender, header, env);
+        redis_rules::process_claims(cluster, sender, header, env);
         if let Some(next) = Role::next_primary(cluster.nodes()) {
             cluster.become_replica_of(next);
         }

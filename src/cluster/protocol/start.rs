@@ -1,7 +1,7 @@
 //! The first state of a node: new, from nodes.conf, or as a founder of a cluster. Founders have
 //! agreed on their roles (`crate::autopilot`), and know each other from the start.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use base::limits::SLOTS;
@@ -12,12 +12,11 @@ use consensus::slot_map::Command;
 use serde::{Deserialize, Serialize};
 
 use super::NodesConfError;
-use super::routing::{Open, Reader};
+use super::routing::{Open, Reader, SlotSource};
 use super::store::{Additions, IP_BYTES_MAX, LostAddress, NodesConf};
 use crate::protocol::{
     Address, Cluster, Entries, Epoch, Leaders, Leaving, Node, NodeFlags, NodeId, NodeIndex, Nodes,
-    Outbox, Peers, Profile, Role, Routing, Settings, ShardId, SlotSet, SlotStates, Store, Todo,
-    Urgency,
+    Outbox, Peers, Profile, Role, Routing, Settings, ShardId, SlotStates, Store, Todo, Urgency,
 };
 
 /// A node of a new cluster. Its text leaves out empty fields, because the list of all founders must
@@ -68,7 +67,7 @@ impl Cluster {
         nodes.set_myself(myself);
         let mut cluster =
             Cluster::assemble(settings, nodes, Leaders::default(), Saved::default(), rng);
-        cluster.update_slots();
+        cluster.refresh_leaders();
         cluster.peers.note_first_place(&cluster.settings);
         cluster.store.request_save(Urgency::Sync);
         cluster
@@ -82,10 +81,11 @@ impl Cluster {
         mut rng: Rng,
     ) -> Cluster {
         let shard = nodes.me().shard;
+        let slot_states = SlotStates::start(shard, &Default::default(), settings.is_group());
         let mut cluster = Cluster {
             role: Role::start(&nodes, member, leaders.term_of(shard)),
             peers: Peers::new(nodes, Rng::seeded(rng.next_u64())),
-            slot_states: SlotStates::start(shard, &Default::default(), settings.is_group()),
+            slot_states: SlotSource::new(slot_states),
             settings,
             leaders,
             routing: Routing::default(),
@@ -103,8 +103,15 @@ impl Cluster {
         cluster
     }
 
-    /// Call this after each change of the settings.
-    pub fn apply_settings(&mut self) {
+    /// Replaces the settings, for example after CONFIG SET.
+    pub fn configure(&mut self, settings: Settings) {
+        if settings != self.settings {
+            self.settings = settings;
+            self.apply_settings();
+        }
+    }
+
+    fn apply_settings(&mut self) {
         self.peers.describe_myself(&self.settings);
         // The settings decide which additions nodes.conf has.
         self.store.request_save(Urgency::Write);
@@ -164,14 +171,19 @@ impl Cluster {
         let mut cluster = Cluster::assemble(settings, file.nodes, leaders, saved.member, rng);
         cluster.peers.restore(saved.affiliation, saved.first_place);
         cluster.store.restore(saved.autopilot, saved.failover_group.is_some());
-        let shard = cluster.me().shard;
         cluster.ownership.former_shards = saved.former_shards;
-        match saved.slot_map {
-            Some(mut map) => {
-                map.ended.remove(&shard);
-                cluster.slot_states = SlotStates::start(shard, &map, cluster.settings.is_group());
+
+        let shard = cluster.me().shard;
+        let is_file_of_redis = saved.slot_map.is_none();
+        let mut map = saved.slot_map.unwrap_or_default();
+        map.ended.remove(&shard);
+        let mut states = SlotStates::start(shard, &map, cluster.settings.is_group());
+        if is_file_of_redis {
+            // Redis has no slot map, so the slots in the line of each node become its claims.
+            for (&owner, slots) in &file.owned {
+                let Profile { shard, config_epoch, .. } = *cluster.peers.nodes[owner];
+                states.assign(shard, config_epoch.0, slots);
             }
-            None => cluster.adopt_claims(&file.owned),
         }
         // With members, the log alone says which slots are open.
         if !cluster.role.has_members() {
@@ -180,27 +192,27 @@ impl Cluster {
                     Open::MigratingTo(to) => Command::SetMigrating(cluster.nodes()[to].shard),
                     Open::ImportingFrom(from) => Command::SetImporting(cluster.nodes()[from].shard),
                 };
-                cluster.slot_states.reopen(slot, command);
+                states.reopen(slot, command);
             }
         }
+        cluster.slot_states = SlotSource::new(states);
+        if is_file_of_redis && file.owned.contains_key(&cluster.myself()) {
+            cluster.adopt_config_epoch_as_term();
+        }
+
         cluster.leaders.update(&cluster.peers.nodes, |node| file.owned.contains_key(&node));
         cluster.out.todo.remove(Todo::LEADERS);
-        cluster.update_slots();
+        cluster.refresh_leaders();
         // The current epoch can be smaller than a config epoch only if the file was edited.
         cluster.leaders.note_epoch(cluster.leaders.max_epoch(&cluster.peers.nodes));
         Ok(cluster)
     }
 
-    /// Makes the slot map from a file of Redis. `owned` has the slots in the line of each node.
-    fn adopt_claims(&mut self, owned: &BTreeMap<NodeIndex, SlotSet>) {
-        for (&owner, slots) in owned {
-            let Profile { shard, config_epoch, .. } = *self.peers.nodes[owner];
-            self.slot_states.assign(shard, config_epoch.0, slots);
-        }
-        // Redis has no terms: the config epoch shows the newest primary. So that epoch becomes the
-        // first term.
+    /// Redis has no terms, but its config epoch also identifies the newest primary of a shard. So
+    /// that epoch becomes the first term of a primary that starts from a file of Redis.
+    fn adopt_config_epoch_as_term(&mut self) {
         let Profile { id: primary, shard, config_epoch: Epoch(epoch), .. } = **self.me();
-        if owned.contains_key(&self.myself()) && self.me().is_primary() && epoch > 0 {
+        if self.me().is_primary() && epoch > 0 {
             self.set_term(shard, Term { epoch, primary });
             self.with_role(|role, cx| role.reload_protocol(cx));
         }
@@ -231,7 +243,7 @@ impl Cluster {
                 // A primary that gets its slots after the first replica would count as orphaned.
                 if !self.peers.nodes.any_replicas() {
                     self.mark(Todo::LEADERS);
-                    self.update_slots();
+                    self.refresh_leaders();
                 }
                 self.found_replica(index, indexes[primary]);
                 continue;
@@ -242,12 +254,18 @@ impl Cluster {
             }
             let shard = self.peers.nodes[index].shard;
             self.leaders.note_epoch(epoch);
-            self.slot_states.assign(shard, epoch.0, &slots.map(Slot).collect());
+            self.change_slots(|states| states.assign(shard, epoch.0, &slots.map(Slot).collect()));
         }
         // A new cluster has no older state that this node must wait for.
         self.routing.skip_start_delay();
         self.mark(Todo::all() - Todo::ANNOUNCE);
-        self.update_slots();
+        self.refresh_leaders();
+    }
+
+    /// Call this after [`Cluster::found`] if the other founders may have begun long ago. A replica
+    /// may have replaced this node by now, so it waits for news as after a restart.
+    pub(crate) fn note_late_founding(&mut self) {
+        self.routing.note_late_founding();
     }
 
     fn found_replica(&mut self, replica: NodeIndex, primary: NodeIndex) {

@@ -3,11 +3,11 @@
 
 use base::slots::all_slots;
 use consensus::shard::Term;
-use consensus::slot_map::Terms;
+use consensus::slot_map::Leftovers;
 
 use crate::protocol::{
-    Action, Cluster, Env, Epoch, KeyState, Leaving, NodeFlags, NodeId, NodeIndex, Notice, Profile,
-    ResetKind, Service, ShardId, Todo,
+    Action, Cluster, Env, Epoch, Handover, KeyState, Leaving, NodeFlags, NodeId, NodeIndex, Notice,
+    Profile, ResetKind, Service, ShardId, SlotStates, Todo,
 };
 
 /// Data files are rarely older than this many changes of the shard.
@@ -26,9 +26,13 @@ impl Cluster {
             if self.peers.nodes[primary].config_epoch >= Epoch(term.epoch) {
                 self.leaders.take_new_epoch(&mut self.peers.nodes, &mut self.out);
             }
-            self.discard_keys_of_former_shard(env);
             self.with_role(|role, cx| role.become_primary(cx));
             self.role.end_manual_failover(&mut self.out);
+            if let Some(former) = env.copied.former_shard
+                && self.discard_leftovers(Leftovers::ReplicatedFrom(former), env)
+            {
+                log::warn!("Deleting the keys that this node has copied in its former shard");
+            }
             self.update_state(env.now_ms);
         } else {
             log::info!("This primary begins the term of epoch {}.", term.epoch);
@@ -46,7 +50,7 @@ impl Cluster {
         }
         let Some(term) = self.role.shard().term() else { return };
         self.entries.begin_term(self.me().shard, term);
-        self.slot_states.step_down();
+        self.change_slots(SlotStates::step_down);
         self.role.end_term();
         self.leaving.abandon_all();
         self.role.restart_manual_failover();
@@ -72,14 +76,20 @@ impl Cluster {
         if term == self.slot_states.led_term() {
             return;
         }
-        self.slot_states.step_down();
+        self.change_slots(SlotStates::step_down);
         let known = self.slot_states.map().terms().of(self.me().shard);
         let Some(term) = term.filter(|&term| term >= known) else { return };
         if self.slot_states.shard_of_foreign_log().is_some() {
             self.leaving = Leaving::default();
         }
         let is_start = !std::mem::replace(&mut self.ownership.has_had_role, true);
-        let has_old_files = is_start && self.discard_keys_of_old_files();
+        let has_old_files = is_start && self.has_files_of_former_shard();
+        if has_old_files {
+            log::info!(
+                "The data files are from a shard that this node has left. Deleting its keys"
+            );
+            self.discard_leftovers(Leftovers::Abandoned, env);
+        }
         let nonce = self.rng.next_u64();
         self.with_slot_map(env, |states, cx| states.lead(term, nonce, cx));
         self.log_imports();
@@ -88,12 +98,47 @@ impl Cluster {
         }
     }
 
+    /// Tries to replace the working primary, which has lost its data in a restart while this
+    /// replica still has it.
+    pub fn rescue_data(&mut self, now_ms: u64) {
+        self.with_role(|role, cx| role.rescue_data(now_ms, cx));
+    }
+
+    /// Notes that the loaded files have all writes that this member has acknowledged, so that it
+    /// counts in elections again, one node timeout after `started_ms`.
+    pub fn note_complete_files(&mut self, started_ms: u64) {
+        self.role.restore(started_ms, &self.settings);
+    }
+
+    // ---- this node shuts down
+
+    /// Keeps this node from taking over, because it is about to end.
+    pub fn begin_shutdown(&mut self) {
+        self.with_role(|role, cx| role.begin_shutdown(cx));
+    }
+
+    /// Undoes [`Cluster::begin_shutdown`]. A running manual failover keeps its pause.
+    pub fn cancel_shutdown(&mut self) {
+        self.role.cancel_shutdown();
+    }
+
+    /// Begins to pass the role of this primary to a replica.
+    pub fn begin_handover(&mut self, now_ms: u64) {
+        self.role.begin_handover(now_ms);
+    }
+
+    /// Does the next step of the handover. `replicas` has the replicas that receive the log, the
+    /// best one first. Returns `None` if no handover runs.
+    pub fn poll_handover(&mut self, replicas: &[NodeId], now_ms: u64) -> Option<Handover> {
+        self.with_role(|role, cx| role.poll_handover(replicas, now_ms, cx))
+    }
+
     // ---- another node has won a term
 
     /// Makes `term` the newest term of `shard`.
     pub(super) fn set_term(&mut self, shard: ShardId, term: Term<NodeId>) {
         self.leaders.set_term(shard, term, &mut self.out);
-        self.slot_states.change(|map| map.learn_terms(&Terms([(shard, term.epoch)].into())));
+        self.slot_states.learn_term(shard, term.epoch);
     }
 
     /// Adopts the term that the shard protocol has learned. A status may name a newer term before a
@@ -191,12 +236,12 @@ impl Cluster {
         if changes_shard {
             self.join_shard(self.peers.nodes[primary].shard);
         }
-        self.slot_states.step_down();
         if self.peers.nodes[primary].writes_no_entries() {
             // Without entries, the records of the slots would become outdated.
-            self.slot_states.on_log_dropped();
+            self.change_slots(SlotStates::on_log_dropped);
+        } else {
+            self.change_slots(SlotStates::step_down);
         }
-        self.update_slots();
         self.with_role(|role, cx| role.follow_primary(cx));
         self.out
             .actions
@@ -255,10 +300,9 @@ impl Cluster {
         self.ownership.former_shards.truncate(FORMER_SHARDS_MAX);
         self.with_role(|role, cx| role.enter_shard(shard, cx));
         self.store.note_new_shard();
-        self.slot_states.join(shard);
         self.mark(Todo::LEADERS);
-        // The former shard keeps its slots. So an heir that this update finds does not count.
-        self.update_slots();
+        self.change_slots(|states| states.join(shard));
+        // The former shard keeps its slots, so an heir that this change has found does not count.
         self.ownership.heir = None;
     }
 
@@ -280,7 +324,7 @@ impl Cluster {
     /// Moves this node to a shard of its own, and deletes its keys in slices.
     pub(super) fn leave_shard_with_keys(&mut self, env: Env) {
         self.found_empty_shard(false, env);
-        self.discard_keys_of_others();
+        self.discard_leftovers(Leftovers::Abandoned, env);
     }
 
     // ---- nodes are forgotten
@@ -291,8 +335,7 @@ impl Cluster {
         self.role.on_node_removed(&gone, &self.peers.nodes);
         self.mark(Todo::UPDATE_STATE);
         if !gone.in_handshake() {
-            self.slot_states.give_up_dissolved();
-            self.update_slots();
+            self.change_slots(SlotStates::give_up_dissolved);
         }
     }
 
@@ -315,8 +358,8 @@ impl Cluster {
         self.found_empty_shard(was_replica, env);
         // An operator may now bring back the data files of any shard.
         self.ownership.former_shards.clear();
-        self.slot_states.reset(self.me().shard);
-        self.update_slots();
+        let shard = self.me().shard;
+        self.change_slots(|states| states.reset(shard));
         if kind == ResetKind::Hard {
             self.leaders.forget_epochs();
         }

@@ -1,13 +1,16 @@
 //! The work of the cluster in each turn of the event loop, and ten times a second.
 
+use base::io::clock::Skew;
+use consensus::shard::Term;
+
 use super::peers::Outline;
 use crate::protocol::leaders::{Held, Vote};
 use crate::protocol::peers::Outgoing;
 use crate::protocol::wire::message::Message;
 use crate::protocol::wire::{Body, Extra, Header, MessageFlags};
 use crate::protocol::{
-    Action, Address, ChangeCount, Cluster, Electorate, Env, LinkId, NodeFlags, NodeId, Notice,
-    Sender, State, Todo,
+    Action, Address, ChangeCount, Cluster, Copied, Electorate, Env, LinkId, NodeFlags, NodeId,
+    NodeIndex, Notice, Sender, State, Todo, Urgency, Writes,
 };
 
 impl Cluster {
@@ -15,6 +18,12 @@ impl Cluster {
     #[inline]
     pub fn wake(&mut self, now_ms: u64) {
         self.routing.wake(now_ms, &self.peers.nodes, &self.settings);
+    }
+
+    /// Sets the difference between wall-clock time and the time of timers.
+    #[inline]
+    pub fn set_clock_skew(&mut self, skew: Skew) {
+        self.peers.nodes.skew = skew;
     }
 
     /// Converts a time of a timer to the time of day.
@@ -112,13 +121,13 @@ impl Cluster {
     }
 
     pub(super) fn update_state(&mut self, now_ms: u64) {
-        self.update_slots();
+        self.refresh_leaders();
         self.out.todo.remove(Todo::UPDATE_STATE);
         self.routing.update(now_ms, &self.peers, &self.role, &self.settings);
     }
 
     /// Requests work for [`Cluster::before_sleep`].
-    pub fn mark(&mut self, todo: Todo) {
+    pub(super) fn mark(&mut self, todo: Todo) {
         self.out.mark(todo);
     }
 
@@ -131,6 +140,38 @@ impl Cluster {
     /// A number that changes when requests that wait for this shard should try again.
     pub fn progress(&self) -> u64 {
         self.peers.ticks() + self.entries.taken() + self.slot_states.version()
+    }
+
+    // ---- the progress of the log
+
+    /// Moves the commit point. `own` is the offset up to which this node has the log as safely as
+    /// its settings promise. `replicas` has the node, the term and the same offset of each replica.
+    pub fn advance_commit_point(
+        &mut self,
+        own: u64,
+        replicas: impl Iterator<Item = (NodeId, Term<NodeId>, u64)>,
+        copied: Copied,
+    ) {
+        self.with_role(|role, cx| role.commit(own, replicas, copied, cx));
+    }
+
+    /// Shares the commit point among the members, at the end of a turn. On a replica, readers are
+    /// waiting for the commit of the offset `awaited`.
+    pub fn exchange_commit_point(&mut self, awaited: Option<u64>, env: Env) {
+        self.with_role(|role, cx| role.exchange_commit_point(awaited, env, cx));
+    }
+
+    /// Reports whether writes can commit, so that a stalled primary is replaced. Call this at least
+    /// ten times a second, also during a busy script.
+    pub fn note_writes(&mut self, writes: Writes, env: Env) {
+        self.with_role(|role, cx| role.note_writes(writes, env, cx));
+    }
+
+    /// Reports, before the end of a turn, whether changes of this primary still wait for the
+    /// acknowledgements of replicas.
+    #[inline]
+    pub fn note_uncommitted_writes(&mut self, is_waiting: bool) {
+        self.role.note_uncommitted_writes(is_waiting, &mut self.out);
     }
 
     // ---- actions and packets
@@ -197,7 +238,7 @@ impl Cluster {
 
     /// Tells all nodes of a change of this node.
     pub fn broadcast_pong(&mut self, now_ms: u64) {
-        self.update_slots();
+        self.refresh_leaders();
         self.out.todo.remove(Todo::ANNOUNCE);
         self.peers.broadcast_pong(now_ms);
     }
@@ -231,7 +272,43 @@ impl Cluster {
         self.peers.send_now(vec![link], &self.header(), &Body::Greeting(text));
     }
 
+    /// Asks a node for a heartbeat, unless a ping is on its way.
+    pub(crate) fn ping(&mut self, node: NodeIndex, now_ms: u64) {
+        self.peers.ping(node, now_ms);
+    }
+
+    /// Sends a heartbeat to a node, if that node is known and has a link.
+    pub(crate) fn pong(&mut self, id: &NodeId, now_ms: u64) {
+        self.peers.pong(id, now_ms);
+    }
+
+    /// Whether events are waiting for the autopilot.
+    #[inline]
+    pub fn has_notices(&self) -> bool {
+        self.out.has_notices()
+    }
+
+    /// Removes and returns the events for the autopilot, in order.
+    pub(crate) fn take_notices(&mut self) -> Vec<Notice> {
+        self.out.take_notices()
+    }
+
+    /// Whether a repeating warning may be logged now. All such warnings share one rate limit.
+    pub(crate) fn is_warning_due(&mut self, now_ms: u64) -> bool {
+        self.out.is_warning_due(now_ms)
+    }
+
     // ---- nodes.conf
+
+    /// Requests a save although nothing has changed, for example because the file has moved.
+    pub fn request_save(&mut self, urgency: Urgency) {
+        self.store.request_save(urgency);
+    }
+
+    /// Saves the state of the autopilot in nodes.conf at the end of this turn, if it has changed.
+    pub(crate) fn set_autopilot_state(&mut self, state: String) {
+        self.store.set_autopilot_state(state);
+    }
 
     /// Whether nodes.conf lacks a change, so that [`Cluster::before_sleep`] must precede a reply.
     #[inline]

@@ -43,7 +43,7 @@ impl View<'_> {
                 pairs.add("num-slaves", self.instances(Kind::Replica).count());
                 pairs.add("num-other-sentinels", self.instances(Kind::Sentinel).count());
                 pairs.add("quorum", self.quorum());
-                pairs.add("failover-timeout", self.cluster.settings.manual_failover_ms);
+                pairs.add("failover-timeout", self.cluster.settings().manual_failover_ms);
                 // All replicas follow a new primary at once.
                 pairs.add("parallel-syncs", self.instances(Kind::Replica).count().max(1));
             }
@@ -104,7 +104,7 @@ impl View<'_> {
 
     fn describe_link(&self, kind: Kind, node: &Node, pairs: &mut Pairs) {
         let (is_pinged, timeout_ms) =
-            (node.ping_sent_ms != 0, self.cluster.settings.node_timeout_ms);
+            (node.ping_sent_ms != 0, self.cluster.settings().node_timeout_ms);
         let silent_ms = self.age_ms(node, node.pong_received_ms);
         pairs.add("link-pending-commands", u8::from(is_pinged));
         pairs.add("link-refcount", 1);

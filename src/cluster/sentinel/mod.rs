@@ -76,7 +76,7 @@ impl<'a> View<'a> {
     /// `None` if the cluster is no group, or if this node knows no primary yet.
     pub fn new(cluster: &'a Cluster, contact: Contact, now_ms: u64) -> Option<View<'a>> {
         let group = cluster.group();
-        let (name, primary) = (cluster.settings.group.as_deref()?, group.primary()?);
+        let (name, primary) = (cluster.settings().group.as_deref()?, group.primary()?);
         let is_deaf = contact == Contact::Busy && cluster.electorate().shard_votes();
         let standing =
             if is_deaf { Standing::Unconfirmed } else { group.standing(primary, now_ms) };
@@ -149,7 +149,7 @@ impl<'a> View<'a> {
     /// The host and the port of a node in the role `kind`. If the node lacks a port for the asker's
     /// kind of connection, this is its other port.
     pub fn address<'n>(&self, kind: Kind, node: &'n Node, asker: Asker<'n>) -> (&'n str, u16) {
-        let wants_name = self.cluster.settings.preferred_endpoint == EndpointType::Hostname;
+        let wants_name = self.cluster.settings().preferred_endpoint == EndpointType::Hostname;
         let host = match node.client_ip(asker.viewer) {
             _ if wants_name && !node.hostname.is_empty() => &node.hostname,
             "" if node.is(NodeFlags::MYSELF) => asker.local_ip,

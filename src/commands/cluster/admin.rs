@@ -118,11 +118,11 @@ pub fn cluster_setslot(ctx: &mut Context<'_>) -> Result<(), Error> {
     })?;
     let cluster = super::cluster(ctx)?;
     if must_wait {
-        ctx.block_on_shard(Awaited::Settled(slot, cluster.slot_states.version()), deadline);
+        ctx.block_on_shard(Awaited::Settled(slot, cluster.slot_states().version()), deadline);
         return Ok(());
     }
     let (demanded, is_primary) =
-        (cluster.slot_states.demands(slot).then_some(slot), cluster.me().is_primary());
+        (cluster.slot_states().demands(slot).then_some(slot), cluster.me().is_primary());
     let has_replicas_to_wait_for = !ctx.core.has_replicated(u64::MAX);
     if is_primary && (demanded.is_some() || has_replicas_to_wait_for) && ctx.may_block() {
         // `redis-cli --cluster reshard` must work beside a lagging replica, as in Redis.
@@ -167,7 +167,7 @@ pub fn cluster_meet(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(invalid());
         };
         let text = std::str::from_utf8(ip).map_err(|_| invalid())?;
-        match cluster.peers.start_handshake(text, number, bus_number, env.now_ms) {
+        match cluster.meet(text, number, bus_number, env.now_ms) {
             Ok(()) | Err(HandshakeError::AlreadyUnderWay) => Ok(()),
             Err(HandshakeError::InvalidAddress) => Err(invalid()),
         }
@@ -266,7 +266,10 @@ pub fn cluster_saveconfig(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// a stranger at the address of this node gets no password.
 pub fn cluster_introduce(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cluster = super::cluster(ctx)?;
-    cluster.peers.check_introduction(ctx.args.at(FIRST), &cluster.settings).map_err(Error::err)?;
+    cluster
+        .peers()
+        .check_introduction(ctx.args.at(FIRST), cluster.settings())
+        .map_err(Error::err)?;
     ctx.client.reply.ok();
     Ok(())
 }

@@ -54,7 +54,7 @@ pub fn cluster_leave(ctx: &mut Context<'_>) -> Result<(), Error> {
     let cancels = has_option(ctx, "CANCEL").map_err(|_| {
         Error::err("syntax error. Send CLUSTER LEAVE to the node that should leave")
     })?;
-    let peers = &cluster(ctx)?.peers;
+    let peers = &cluster(ctx)?.peers();
     if !cancels && (peers.is_leaving_cluster() || peers.has_left_cluster()) {
         ctx.client.reply.ok();
         return Ok(());
@@ -110,7 +110,7 @@ fn status(ctx: &mut Context<'_>) -> Result<(), Error> {
         reply.bulk(text.as_bytes());
     }
     reply.bulk(b"leaving");
-    reply.int(cluster.peers.is_leaving_cluster().into());
+    reply.int(cluster.peers().is_leaving_cluster().into());
     reply.bulk(b"lost-slots");
     reply.int(status.lost_slots as i64);
     reply.bulk(b"warnings");
@@ -200,9 +200,9 @@ fn check_available(ctx: &Context<'_>, works_in_pause: bool) -> Result<(), Error>
     let cluster = cluster(ctx)?;
     // A node that has joined after the loss of the only shard knows no owner of any slot.
     let has_lost_slots = ctx.core.autopilot_status().lost_slots > 0;
-    if cluster.peers.has_left_cluster() {
+    if cluster.peers().has_left_cluster() {
         Err(Error::err("This node has left its cluster. CLUSTER RESET lets it join again"))
-    } else if !cluster.routing.has_assigned_slots() && !has_lost_slots {
+    } else if !cluster.routing().has_assigned_slots() && !has_lost_slots {
         Err(Error::err("This node is not in a cluster with slots"))
     } else if let Some(id) = autopilot::foreign_primary(cluster) {
         Err(Error::err(format_args!("The primary {id} runs another program")))

@@ -39,7 +39,7 @@ fn may_be_read(replica: &Node) -> bool {
 /// Writes one node of CLUSTER SLOTS: host, port, id and further addresses.
 fn reply_endpoint(cluster: &Cluster, index: NodeIndex, viewer: Viewer, reply: &mut Reply) {
     let node = &cluster.nodes()[index];
-    let preferred = cluster.settings.preferred_endpoint;
+    let preferred = cluster.settings().preferred_endpoint;
     reply.array(4);
     match preferred {
         EndpointType::Ip | EndpointType::Hostname => {
@@ -93,7 +93,7 @@ pub fn cluster_shards(ctx: &mut Context<'_>) -> Result<(), Error> {
 fn shards(cluster: &Cluster) -> Vec<(ShardId, Vec<NodeIndex>)> {
     let mut shards: Vec<(ShardId, Vec<NodeIndex>)> = Vec::new();
     let mut hidden = NodeFlags::HANDSHAKE;
-    hidden.set(NodeFlags::MYSELF, cluster.peers.has_left_cluster());
+    hidden.set(NodeFlags::MYSELF, cluster.peers().has_left_cluster());
     let known = cluster.nodes().iter().filter(|(_, node)| !node.is(hidden));
     let mut places = BTreeMap::new();
     for (index, node) in known {
@@ -150,7 +150,7 @@ pub fn cluster_links(ctx: &mut Context<'_>) -> Result<(), Error> {
     let (cluster, reply) = parts(ctx)?;
     let ends = cluster.nodes().iter().flat_map(|(_, node)| {
         let links = [node.link, node.inbound].into_iter().flatten();
-        links.filter_map(|link| cluster.peers.links().get(link)).map(move |link| (node, link))
+        links.filter_map(|link| cluster.peers().links().get(link)).map(move |link| (node, link))
     });
     let ends: Vec<_> = ends.collect();
     reply.array(ends.len());

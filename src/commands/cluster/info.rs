@@ -17,7 +17,7 @@ pub fn cluster_count_failure_reports(ctx: &mut Context<'_>) -> Result<(), Error>
     let (id, now_ms) = (ctx.args.at(FIRST), ctx.now_ms());
     let cluster = cluster_mut(ctx)?;
     let node = cluster.nodes().expect_node(id).map_err(refused)?;
-    let reports = cluster.peers.count_failure_reports(node, now_ms, &cluster.settings);
+    let reports = cluster.count_failure_reports(node, now_ms);
     ctx.client.reply.int(reports as i64);
     Ok(())
 }

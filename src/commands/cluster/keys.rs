@@ -50,7 +50,7 @@ pub fn cluster_getkeysinslot(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// `redis-cli --cluster fix` would take this node for a second owner, and move them.
 fn count_keys(ctx: &Context<'_>, slot: Slot) -> Result<usize, Error> {
     let keyspace = &ctx.core.keyspace;
-    let states = &cluster(ctx)?.slot_states;
+    let states = &cluster(ctx)?.slot_states();
     let is_moving = states.is_in_move(slot) && states.state(slot).keys != KeyState::Kept;
     let is_left_behind = keyspace.is_hidden(slot) && !is_moving;
     Ok(if is_left_behind { 0 } else { keyspace.count_in_slot(ctx.client.db, slot) })

@@ -217,7 +217,7 @@ fn import(ctx: &mut Context<'_>) -> Result<(), Error> {
     if ctx.core.migration.slots.overlapping(Operation::Import, &slots).is_some() {
         return Err(Error::err(format_args!("overlapping import exists for slot range: {slots}")));
     }
-    if !cluster.peers.takes_messages(source) {
+    if !cluster.peers().takes_messages(source) {
         return Err(Error::err(
             "the source is not connected, or runs another program. Send CLUSTER MIGRATESLOTS to a \
              source of Valkey",

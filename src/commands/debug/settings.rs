@@ -55,7 +55,7 @@ pub(super) fn clusterlink(ctx: &mut Context<'_>) -> Result<(), Error> {
             return Err(Error::err(format_args!("Unknown direction {direction}")));
         }
     };
-    cluster.peers.kill_links(node, ends);
+    cluster.kill_links(node, ends);
     ctx.client.reply.ok();
     Ok(())
 }
@@ -77,10 +77,7 @@ pub(super) fn close_link_on_drop(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// DISABLE-CLUSTER-RANDOM-PING 0 | 1
 pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_disabled = is_nonzero(ctx.args.at(2));
-    ctx.core
-        .cluster
-        .iter_mut()
-        .for_each(|cluster| cluster.peers.disabled.random_ping = is_disabled);
+    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.disable_random_ping(is_disabled));
     ctx.client.reply.ok();
     Ok(())
 }
@@ -88,10 +85,7 @@ pub(super) fn disable_random_ping(ctx: &mut Context<'_>) -> Result<(), Error> {
 /// DISABLE-CLUSTER-RECONNECTION 0 | 1
 pub(super) fn disable_reconnection(ctx: &mut Context<'_>) -> Result<(), Error> {
     let is_disabled = is_nonzero(ctx.args.at(2));
-    ctx.core
-        .cluster
-        .iter_mut()
-        .for_each(|cluster| cluster.peers.disabled.reconnection = is_disabled);
+    ctx.core.cluster.iter_mut().for_each(|cluster| cluster.disable_reconnection(is_disabled));
     ctx.client.reply.ok();
     Ok(())
 }

@@ -32,7 +32,7 @@ pub fn values(edits: Vec<Edit>) -> Values {
 /// Makes the catalog equal to the items, if either has changed.
 pub fn follow_items(core: &mut Core) {
     if let Some(cluster) = &core.cluster
-        && core.search().indexes.items_digest != Some(cluster.shared.digest())
+        && core.search().indexes.items_digest != Some(cluster.shared().digest())
         && core.keyspace.is_cluster()
         && !core.is_loading()
     {
@@ -44,7 +44,7 @@ pub fn follow_items(core: &mut Core) {
 fn copy_items(core: &mut Core) {
     let Core { cluster: Some(cluster), indexes, keyspace, .. } = core else { return };
     let indexes = &mut indexes.get_mut::<SearchState>().indexes;
-    let items = cluster.shared.items();
+    let items = cluster.shared().items();
     for item in items.in_force() {
         if let Some(name) = item.subject(Kind::Module(ITEM_PREFIX)).and_then(Name::parse)
             && name.db < keyspace.databases()
@@ -57,12 +57,12 @@ fn copy_items(core: &mut Core) {
     let strays: Vec<Name> =
         names.filter(|it| !items.overrides(&item_name(it).0)).cloned().collect();
     // A new replica may get an index with its graph before it gets the item.
-    if !strays.is_empty() && cluster.shared.is_behind(cluster.nodes()) {
+    if !strays.is_empty() && cluster.shared().is_behind(cluster.nodes()) {
         return;
     }
     for name in strays {
         log::warn!("Dropping {}, which the cluster does not have.", item_name(&name));
         indexes.remove(&name);
     }
-    indexes.items_digest = Some(cluster.shared.digest());
+    indexes.items_digest = Some(cluster.shared().digest());
 }

@@ -16,7 +16,9 @@ pub(super) fn configure_signing(cluster: Option<&mut Cluster>, config: &Config, 
     let mut demanded = if is_exposed { acl.password_hashes(user) } else { None };
     demanded.iter_mut().for_each(|hashes| hashes.extend(own));
 
-    if demanded.is_some() && !cluster.peers.signing.is_demanded() && !config.cluster_allow_open_bus
+    if demanded.is_some()
+        && !cluster.peers().signing.is_demanded()
+        && !config.cluster_allow_open_bus
     {
         log::warn!(
             "WARNING Clients need a password, but the cluster bus is open. Anybody who reaches \
@@ -24,6 +26,6 @@ pub(super) fn configure_signing(cluster: Option<&mut Cluster>, config: &Config, 
              tls-cluster. If only the nodes can reach the bus, set cluster-allow-open-bus."
         );
     }
-    cluster.peers.signing = Signing::new(own, demanded);
-    cluster.shared.set_exposed(config.has_open_bus() && acl.iter().any(User::is_guarded));
+    cluster.set_signing(Signing::new(own, demanded));
+    cluster.shared_mut().set_exposed(config.has_open_bus() && acl.iter().any(User::is_guarded));
 }

@@ -155,11 +155,8 @@ impl Core {
     /// Applies the configuration to the cluster if it has changed. Call this after each CONFIG SET.
     pub fn configure_cluster(&mut self) {
         let settings = cluster_settings(&self.config, self.ports);
-        if let Some(cluster) = &mut self.cluster
-            && cluster.settings != settings
-        {
-            cluster.settings = settings;
-            cluster.apply_settings();
+        if let Some(cluster) = &mut self.cluster {
+            cluster.configure(settings);
         }
         if let Some(autopilot) = &mut self.autopilot {
             autopilot.configure(autopilot_settings(&self.config));
@@ -177,7 +174,7 @@ impl Core {
         if names.into_iter().any(|name| name.eq_ignore_ascii_case(b"min-replicas-to-ack"))
             && let Some(cluster) = &mut self.cluster
         {
-            cluster.with_role(|role, cx| role.allow_fewer_acks(cx));
+            cluster.allow_fewer_acks();
         }
     }
 
@@ -216,7 +213,7 @@ impl Core {
     /// Passes the notices of the cluster to the autopilot.
     #[inline]
     pub fn notify_autopilot(&mut self) {
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.out.has_notices()) {
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.has_notices()) {
             self.with_autopilot(|_, _, _| ());
         }
     }
@@ -237,7 +234,7 @@ impl Core {
     /// The cluster, if it is a failover group.
     #[inline]
     pub fn group(&self) -> Option<&Cluster> {
-        self.cluster.as_deref().filter(|cluster| cluster.settings.is_group())
+        self.cluster.as_deref().filter(|cluster| cluster.settings().is_group())
     }
 
     pub fn group_view(&self) -> Option<View<'_>> {
@@ -259,7 +256,7 @@ impl Core {
             self.schedule_closes();
         }
 
-        let group = self.cluster.as_deref().filter(|cluster| cluster.settings.is_group());
+        let group = self.cluster.as_deref().filter(|cluster| cluster.settings().is_group());
         let is_busy = self.scripts.busy().is_some();
         self.group.follow_office(group, is_busy, self.now.ms(), &mut self.clients, &mut self.tasks)
     }
@@ -351,7 +348,7 @@ impl Core {
 
     /// Returns the memory of the links of the cluster bus, in bytes.
     pub fn cluster_links_bytes(&self) -> usize {
-        let sending = self.cluster.as_ref().map_or(0, |cluster| cluster.peers.send_bytes());
+        let sending = self.cluster.as_ref().map_or(0, |cluster| cluster.peers().send_bytes());
         sending + self.memory.bus_input_bytes()
     }
 }

@@ -57,7 +57,7 @@ impl Core {
     pub fn report_writes(&mut self) {
         let writes = self.writes();
         if let Some((cluster, env)) = self.cluster_and_env() {
-            cluster.with_role(|role, cx| role.note_writes(writes, env, cx));
+            cluster.note_writes(writes, env);
         }
     }
 
@@ -81,9 +81,9 @@ impl Core {
             false => (self.durability.next_commit_offset(), self.durability.committed_turn()),
         };
         let lacks_peers = self.cluster.as_deref().is_some_and(|cluster| {
-            let serves = || cluster.role.has_lease(self.now.ms()) && self.quorum().is_reached();
+            let serves = || cluster.role().has_lease(self.now.ms()) && self.quorum().is_reached();
             let is_cut_off = cluster.has_slots() && !cluster.electorate().reaches_majority();
-            cluster.role.leads() && (is_cut_off || cluster.role.has_members() && !serves())
+            cluster.role().leads() && (is_cut_off || cluster.role().has_members() && !serves())
         });
         match awaited {
             Some(end) if end > kept => Writes::Wait { obstacle: Obstacle::Disk, progress },
@@ -107,14 +107,14 @@ impl Core {
     /// This node, if it is a member whose data is exactly a log of its shard. A load ends without
     /// a history if the files are not as the node has written them.
     fn member_with_log(&self) -> Option<NodeId> {
-        let cluster = self.cluster.as_deref().filter(|it| it.role.has_members())?;
-        let has_mark = cluster.role.shard().position()?.term.is_some();
+        let cluster = self.cluster.as_deref().filter(|it| it.role().has_members())?;
+        let has_mark = cluster.role().shard().position()?.term.is_some();
         (has_mark && self.replication.has_history(&self.log)).then_some(cluster.me().id)
     }
 
     fn vouching_member(&self) -> Option<NodeId> {
         let node = self.member_with_log()?;
-        self.cluster.as_ref()?.role.shard().may_vouch().then_some(node)
+        self.cluster.as_ref()?.role().shard().may_vouch().then_some(node)
     }
 
     fn cover_of_aof(&self) -> Option<Cover> {
@@ -129,7 +129,7 @@ impl Core {
         });
         if is_covered && let Some(cluster) = &mut self.cluster {
             log::info!("The files have all writes that this member has confirmed.");
-            cluster.role.restore(self.voucher.started_ms(), &cluster.settings);
+            cluster.note_complete_files(self.voucher.started_ms());
         }
     }
 
@@ -165,15 +165,15 @@ impl Core {
         self.cluster
             .as_mut()
             .expect("the shard has members")
-            .with_role(|role, cx| role.commit(own, replicas, copied, cx));
+            .advance_commit_point(own, replicas, copied);
     }
 
     /// The offset up to which the replicas have the log, as far as changes of slots wait for them.
     /// Without members, these are the working replicas that understand the entries of slots.
     pub fn replicated_offset(&self) -> u64 {
         let Some(cluster) = self.cluster.as_deref() else { return u64::MAX };
-        if cluster.role.has_members() {
-            return cluster.role.committed_offset().unwrap_or(0);
+        if cluster.role().has_members() {
+            return cluster.role().committed_offset().unwrap_or(0);
         }
         let works = |id| {
             cluster.nodes().find(&id).is_some_and(|it| !cluster.nodes()[it].is(NodeFlags::FAILING))
@@ -194,7 +194,7 @@ impl Core {
         let is_synced = self.config.appendfsync != AppendFsync::No;
         let stored = self.aof.synced_offset().filter(|&synced| is_synced && synced < kept);
         let cluster = self.cluster.as_mut().expect("the node has a slot map");
-        let (stored, has_members) = (stored.unwrap_or(kept), cluster.role.has_members());
+        let (stored, has_members) = (stored.unwrap_or(kept), cluster.role().has_members());
         let progress = LogProgress { end, replicated, stored, has_members };
         cluster.note_log_progress(progress, clock::now_ms());
     }
@@ -202,10 +202,10 @@ impl Core {
     /// Moves the commit point.
     #[inline]
     pub fn commit(&mut self) {
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.role.has_members()) {
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.role().has_members()) {
             self.commit_in_shard();
         }
-        if self.cluster.as_ref().is_some_and(|cluster| cluster.slot_states.awaits_log()) {
+        if self.cluster.as_ref().is_some_and(|cluster| cluster.slot_states().awaits_log()) {
             self.commit_slot_entries();
         }
         if self.durability.has_uncommitted_turns() {

@@ -74,11 +74,7 @@ impl Core {
         if self.has_whole_data()
             && let Some(cluster) = &mut self.cluster
         {
-            cluster.libraries.send_libraries(
-                to,
-                libraries::texts_of(&self.scripts),
-                &mut cluster.peers,
-            );
+            cluster.send_libraries(to, libraries::texts_of(&self.scripts));
         }
     }
 
@@ -96,9 +92,7 @@ impl Core {
             self.durability.note_own_change();
             self.doubt_libraries();
         }
-        if self.cluster.as_mut().is_some_and(|cluster| {
-            cluster.libraries.note_libraries_copied(&cluster.peers.nodes, &cluster.routing)
-        }) {
+        if self.cluster.as_mut().is_some_and(|cluster| cluster.note_libraries_copied()) {
             self.migration.libraries = Default::default();
         }
     }
@@ -106,7 +100,7 @@ impl Core {
     /// Call this when another node has changed the libraries. That node may lack shared items.
     pub fn doubt_libraries(&mut self) {
         if let Some(cluster) = &mut self.cluster {
-            cluster.shared.has_checked_libraries = false;
+            cluster.shared_mut().has_checked_libraries = false;
         }
     }
 
@@ -117,16 +111,16 @@ impl Core {
         }
         let is_paused = self.clients.pause().mode().is_some();
         let is_due = self.cluster_and_env().is_some_and(|(it, env)| {
-            !it.shared.has_checked_libraries
+            !it.shared().has_checked_libraries
                 && it.may_move_slots(env)
-                && !it.shared.is_behind(it.nodes())
+                && !it.shared().is_behind(it.nodes())
         });
         if is_paused || !is_due {
             return;
         }
         self.run_own_unit("command", None, |core| {
             if let Some(cluster) = &mut core.cluster
-                && libraries::follow_items(&mut cluster.shared, &mut core.scripts, &mut core.log)
+                && libraries::follow_items(cluster.shared_mut(), &mut core.scripts, &mut core.log)
             {
                 core.keyspace.dirty += 1;
                 core.durability.note_own_change();
@@ -144,7 +138,7 @@ impl Core {
     /// Hides the slots that the cluster names, if they may have changed.
     #[inline]
     pub fn follow_hidden_slots(&mut self) {
-        let version = self.cluster.as_ref().map_or(0, |cluster| cluster.slot_states.version());
+        let version = self.cluster.as_ref().map_or(0, |cluster| cluster.slot_states().version());
         if std::mem::replace(&mut self.migration.slots_version, version) != version {
             self.update_hidden_slots();
         }
@@ -153,8 +147,8 @@ impl Core {
     /// Also runs in the cron, because a new role and a load can leave stale keys, too.
     pub fn update_hidden_slots(&mut self) {
         let Some(cluster) = &self.cluster else { return };
-        let follows = cluster.me().is_replica() && !cluster.slot_states.imports().is_empty();
-        self.keyspace.set_hidden(cluster.slot_states.hidden_slots());
+        let follows = cluster.me().is_replica() && !cluster.slot_states().imports().is_empty();
+        self.keyspace.set_hidden(cluster.slot_states().hidden_slots());
         if self.keyspace.hidden_keys() > 0 {
             self.migration.slots.look_for_stale_keys();
         }

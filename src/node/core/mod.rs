@@ -207,7 +207,7 @@ impl Core {
         self.now = now;
         self.keyspace.set_now(now.unix_ms());
         if let Some(cluster) = &mut self.cluster {
-            cluster.peers.nodes.skew = now.skew();
+            cluster.set_clock_skew(now.skew());
         }
     }
 

@@ -80,7 +80,7 @@ impl Core {
     pub fn lacks_term(&self) -> bool {
         self.cluster
             .as_ref()
-            .is_some_and(|cluster| cluster.me().is_primary() && !cluster.role.leads())
+            .is_some_and(|cluster| cluster.me().is_primary() && !cluster.role().leads())
     }
 
     /// Updates what lookups do with expired keys. This depends on pauses, loading, the role and the

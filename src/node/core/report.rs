@@ -74,7 +74,7 @@ fn setup(core: &mut Core) -> Setup {
     }
     setup.add("users", format_args!("{:08x}", core.acl.fingerprint() as u32));
     let Some(cluster) = core.cluster.as_deref() else { return setup };
-    if cluster.role.has_members() && cluster.me().is_primary() {
+    if cluster.role().has_members() && cluster.me().is_primary() {
         setup.add("shard_replicas_to_ack", cluster.members().acks());
     }
     // Replicas get the libraries through the log, and other primaries with their first slots.
@@ -135,7 +135,7 @@ fn symptoms(core: &Core, cluster: &Cluster) -> Vec<Symptom> {
     let checks = [
         (Symptom::AofFails, core.aof.error().is_some() || rewrite_fails),
         (Symptom::SnapshotFails, core.snapshots.figures().has_failed),
-        (Symptom::NodesConfFails, cluster.store.has_failed() || cluster.shared.has_failed()),
+        (Symptom::NodesConfFails, cluster.store().has_failed() || cluster.shared().has_failed()),
         (Symptom::Unlinked, has_primary && core.replication.lacks_primary()),
         (Symptom::FewReplicas, cluster.has_slots() && core.quorum().write_error().is_some()),
         (Symptom::Loading, cluster.has_slots() && core.is_loading()),

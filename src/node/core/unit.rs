@@ -178,7 +178,7 @@ impl Core {
     /// Whether another node has replaced this primary during a busy script of the running unit.
     #[inline]
     pub fn is_replaced_while_busy(&self) -> bool {
-        self.cluster.as_ref().is_some_and(|cluster| cluster.role.is_replaced_while_busy())
+        self.cluster.as_ref().is_some_and(|cluster| cluster.role().is_replaced_while_busy())
     }
 
     /// Ends the running unit of a replaced primary without an effect on the log or the files.

@@ -148,14 +148,14 @@ pub fn serve_acks(core: &mut Core, table: &'static Table) {
             }
             Awaited::Settled(_, version) => {
                 let has_changed =
-                    core.cluster.as_ref().is_none_or(|it| it.slot_states.version() != version);
+                    core.cluster.as_ref().is_none_or(|it| it.slot_states().version() != version);
                 has_changed && wake(core, table, id)
             }
             Awaited::Migrate(slot) => {
                 let may_migrate = core
                     .cluster
                     .as_ref()
-                    .is_none_or(|it| it.leaving.may_migrate(slot, id.0, &it.role));
+                    .is_none_or(|it| it.leaving().may_migrate(slot, id.0, it.role()));
                 may_migrate && wake(core, table, id)
             }
             Awaited::View => {
@@ -424,7 +424,7 @@ pub fn resume_woken(core: &mut Core, table: &'static Table, id: ClientId) {
 /// Ends the wait of a client with an error if this node no longer serves its keys (Redis:
 /// clusterRedirectBlockedClientIfNeeded).
 pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
-    let Some(cluster) = core.cluster.as_deref().filter(|it| !it.settings.is_group()) else {
+    let Some(cluster) = core.cluster.as_deref().filter(|it| !it.settings().is_group()) else {
         return;
     };
     let Some(client) = core.clients.by_id(id) else { return };
@@ -439,7 +439,7 @@ pub fn redirect_if_moved(core: &mut Core, table: &'static Table, id: ClientId) {
         ..Query::default()
     };
     let census = Census { existing: true, ..Census::default() };
-    let route = match cluster.routing.state() {
+    let route = match cluster.routing().state() {
         // A failed cluster ends the wait, even if it still allows reads. The write that the client
         // waits for may never arrive.
         State::Fail => Route::Down,

@@ -58,7 +58,7 @@ pub fn admit(
         {
             return redirect(core, client, actor, error);
         }
-        let checked = match cluster.settings.is_group() {
+        let checked = match cluster.settings().is_group() {
             false => ClusterGate { core, cluster, table: env.table }.check(client, entry, args),
             // Clients must find the primary whatever the state of this node's data is.
             true if client.is(ClientFlags::SENTINEL) => {
@@ -147,7 +147,7 @@ fn is_served_here(
 ) -> bool {
     let serves = |(_, key): &(usize, Key<'_>)| {
         entry.command.is_routed_by_one_key()
-            && cluster.routing.serves(core.keyspace.slot_of(db, key))
+            && cluster.routing().serves(core.keyspace.slot_of(db, key))
     };
     request.key.as_ref().is_some_and(serves)
 }
@@ -161,7 +161,7 @@ fn redirect(
     error: Error,
 ) -> Result<Admission, Error> {
     let is_moving =
-        core.cluster.as_ref().is_some_and(|cluster| cluster.leaving.has_running_batch());
+        core.cluster.as_ref().is_some_and(|cluster| cluster.leaving().has_running_batch());
     let is_changing = |slot: Option<Slot>| {
         core.cluster.as_deref().is_some_and(|it| it.is_changing_owner(slot, clock::now_ms()))
     };
@@ -314,7 +314,7 @@ fn check_replication(
         flags.contains(Flags::MAY_REPLICATE) && core.group().is_some_and(Cluster::has_slots);
     // The gate for pauses delays the writes of a primary that hands its slots over.
     let is_paused =
-        writes && core.cluster.as_ref().is_some_and(|it| it.role.paused_for().is_some());
+        writes && core.cluster.as_ref().is_some_and(|it| it.role().paused_for().is_some());
     if asks_shard
         && !is_paused
         && (flags.intersects(uses_keys) || publishes)
@@ -613,7 +613,7 @@ impl ClusterGate<'_> {
                     true => keyspace.peek_stored(db, &keyspace.key(key)).is_some(),
                     false => keyspace.exists(db, &keyspace.key(key)),
                 };
-                census.leaving |= self.cluster.leaving.is_leaving(Slot::of_key(key), db, key);
+                census.leaving |= self.cluster.leaving().is_leaving(Slot::of_key(key), db, key);
                 census.existing |= exists;
                 census.missing |= !exists;
                 census.several |= *first.get_or_insert((db, key)) != (db, key);

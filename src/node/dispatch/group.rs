@@ -62,7 +62,7 @@ fn check_role(
     }
     let reads = flags.intersects(Flags::READONLY | Flags::READS_OTHER_KEYS | Flags::RUNS_SCRIPT);
     let publishes = flags.contains(Flags::MAY_REPLICATE) && !flags.contains(Flags::READONLY);
-    let has_old_data = cluster.settings.allow_reads_when_down && cluster.has_slots();
+    let has_old_data = cluster.settings().allow_reads_when_down && cluster.has_slots();
     match () {
         // The gate for loading has the better error.
         () if core.is_loading() && !flags.contains(Flags::LOADING) => Ok(()),

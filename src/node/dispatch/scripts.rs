@@ -230,7 +230,7 @@ impl WriteLimit {
 /// The time after which a script is busy. `None` means never.
 fn busy_threshold_ms(core: &Core) -> Option<u64> {
     let own = Some(core.config.busy_reply_threshold).filter(|&ms| ms > 0);
-    let of_shard = core.cluster.as_ref().and_then(|it| it.role.busy_ms_max(&it.settings));
+    let of_shard = core.cluster.as_ref().and_then(|it| it.role().busy_ms_max(it.settings()));
     own.into_iter().chain(of_shard).min()
 }
 

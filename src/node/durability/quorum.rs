@@ -80,9 +80,9 @@ impl Quorum<'_> {
             _ => self.reached_by_quorum(Session::confirmed).unwrap_or(0),
         };
         let Some(cluster) = self.shard() else { return Some(counted()) };
-        let commit = cluster.role.shard().commit_offset()?;
+        let commit = cluster.role().shard().commit_offset()?;
         // A shard gives up its members when a replica of another program joins it.
-        let is_ending = cluster.role.shard().members().current.is_empty() && !self.is_replica;
+        let is_ending = cluster.role().shard().members().current.is_empty() && !self.is_replica;
         Some(if is_ending { commit.min(counted()) } else { commit })
     }
 
@@ -128,7 +128,7 @@ impl Quorum<'_> {
     /// Whether a primary has enough replicas for min-replicas-to-ack.
     pub(super) fn can_commit(&self) -> bool {
         self.is_reached()
-            && self.cluster.is_none_or(|it| it.role.leads() && !it.members().lacks_members())
+            && self.cluster.is_none_or(|it| it.role().leads() && !it.members().lacks_members())
     }
 
     /// Returns the error for writes if too few replicas answer for min-replicas-to-ack.

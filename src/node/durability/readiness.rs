@@ -37,13 +37,13 @@ impl Durability {
         let progress = cluster.progress() + self.due_keys.progress();
         let is_committed = !self.has_uncommitted_changes();
         if is_replica {
-            let learns = || cluster.role.shard().commit_offset().is_some() && quorum.is_reached();
+            let learns = || cluster.role().shard().commit_offset().is_some() && quorum.is_reached();
             let reads = quorum.shard().is_none() || is_committed || learns();
             return Readiness { reads, writes: reads, is_replica, progress };
         }
         // The clock is read after the request has arrived. So a pause cannot hide the lease's end.
-        let has_lease = cluster.role.has_lease(clock::now_ms());
-        let reads = has_lease || cluster.settings.allow_reads_when_down && is_committed;
+        let has_lease = cluster.role().has_lease(clock::now_ms());
+        let reads = has_lease || cluster.settings().allow_reads_when_down && is_committed;
         Readiness { reads, writes: has_lease && quorum.can_commit(), is_replica, progress }
     }
 
@@ -59,7 +59,8 @@ impl Durability {
             return Ok(false);
         }
         let is_write = writes && !readiness.is_replica;
-        if quorum.cluster.is_some_and(|it| it.settings.is_group() && !it.role.has_lease(now_ms)) {
+        if quorum.cluster.is_some_and(|it| it.settings().is_group() && !it.role().has_lease(now_ms))
+        {
             return Err(Error::Custom(
                 if writes { NOT_SERVING_WRITES } else { NOT_SERVING_READS }.into(),
             ));

@@ -272,7 +272,7 @@ impl Links {
         let connection = Outgoing::new(env.connector.connect(destination, Some(token)));
         let mut header = Vec::new();
         Header { user: DEFAULT_USER, ..Header::default() }.write(&mut header);
-        let check = cluster.peers.identity_check(node, &cluster.settings);
+        let check = cluster.peers().identity_check(node, cluster.settings());
         Handshake::begin(connection, check, env.config, header)
     }
 
@@ -325,7 +325,7 @@ impl Links {
                 pool.idle[..pool.idle.len().saturating_sub(SHARED_MAX)].partition_point(is_old);
             pool.idle.drain(..count).for_each(|id| drop(self.all.remove(id)));
         }
-        let timeout_ms = env.cluster.settings.node_timeout_ms;
+        let timeout_ms = env.cluster.settings().node_timeout_ms;
         let late = |(id, connection): (LinkId, &Connection)| match *connection {
             Connection::Opening { node, since_ms, ref handshake }
                 if handshake.is_connecting() && is_older(since_ms, timeout_ms) =>

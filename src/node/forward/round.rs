@@ -252,7 +252,7 @@ impl Round {
         let slots = |node| cluster.slots().owned_by(node).filter(|slots| !slots.is_empty());
         let owners = cluster.nodes().iter().filter_map(|(node, _)| Some((node, slots(node)?)));
         let owners: Vec<_> = owners.collect();
-        let needs_all = self.is_query || cluster.settings.require_full_coverage;
+        let needs_all = self.is_query || cluster.settings().require_full_coverage;
         let lacks_slots = needs_all && cluster.slots().assigned() < SLOTS;
         if lacks_slots || owners.is_empty() || !owners.iter().all(|it| is_reachable(cluster, it.0))
         {
@@ -469,7 +469,7 @@ impl Round {
         self.stuck_since_ms = (progress != Progress::Reply).then_some(since_ms);
         let stuck_ms =
             self.stuck_since_ms.map_or(0, |since_ms| env.now_ms.saturating_sub(since_ms));
-        let has_time = stuck_ms < 2 * env.cluster.settings.node_timeout_ms;
+        let has_time = stuck_ms < 2 * env.cluster.settings().node_timeout_ms;
         let mut reply = Reply { protocol: out.protocol, ..Reply::default() };
         match self.mode {
             _ if self.is_in_doubt => return Next::CloseClient,

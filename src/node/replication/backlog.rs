@@ -82,7 +82,7 @@ impl Replication {
         let idle_s = env.now.ms().saturating_sub(self.backlog.used_ms) / 1000;
         // The members of a shard compare their data by the offsets of the log.
         let is_needed =
-            self.is_replica() || env.cluster.as_ref().is_some_and(|it| it.role.has_members());
+            self.is_replica() || env.cluster.as_ref().is_some_and(|it| it.role().has_members());
         if !is_needed && env.log.has_backlog() && ttl_s > 0 && idle_s > ttl_s {
             // Later changes are missing in the log, so a new history begins.
             self.history.restart();

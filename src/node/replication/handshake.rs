@@ -98,7 +98,7 @@ impl Handshake {
         let identity = env
             .cluster
             .as_ref()
-            .and_then(|it| Some(it.peers.identity_check(it.me().replica_of?, &it.settings)));
+            .and_then(|it| Some(it.peers().identity_check(it.me().replica_of?, it.settings())));
         connection.request(&[b"PING"]);
         if let Some(check) = identity.as_ref().filter(|check| check.precedes_login()) {
             connection.request(&check.request());

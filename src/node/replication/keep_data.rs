@@ -82,7 +82,7 @@ impl Replication {
         if can_rescue(offer.offset, env)
             && let Some(cluster) = &mut env.cluster
         {
-            cluster.with_role(|role, cx| role.rescue_data(env.now.ms(), cx));
+            cluster.rescue_data(env.now.ms());
         }
     }
 }

@@ -58,13 +58,13 @@ impl Redial {
 /// How long a segment to the primary may stay unacknowledged. The rest of the node timeout is for
 /// the next heartbeat and for the new connection.
 fn delivery_timeout(cluster: &Cluster) -> Duration {
-    Duration::from_millis((cluster.settings.node_timeout_ms / 2).max(DELIVERY_MS_MIN))
+    Duration::from_millis((cluster.settings().node_timeout_ms / 2).max(DELIVERY_MS_MIN))
 }
 
 /// Whether the bus has had a packet of this node's primary within the node timeout.
 fn hears_primary(cluster: &Cluster, now_ms: u64) -> bool {
     let heard_ms = cluster.me().replica_of.map_or(0, |node| cluster.nodes()[node].data_received_ms);
-    now_ms.saturating_sub(heard_ms) <= cluster.settings.node_timeout_ms
+    now_ms.saturating_sub(heard_ms) <= cluster.settings().node_timeout_ms
 }
 
 impl Replication {

@@ -184,7 +184,7 @@ impl Replication {
     /// A node with `cluster-seeds` knows its replicas. So it need not wait for further ones to
     /// share a snapshot with. A snapshot without keys is not worth any wait.
     fn awaits_no_replica(&self, env: &Env<'_>) -> bool {
-        env.cluster.as_deref().filter(|cluster| cluster.settings.has_seeds()).is_some_and(
+        env.cluster.as_deref().filter(|cluster| cluster.settings().has_seeds()).is_some_and(
             |cluster| {
                 let replicas = cluster.nodes().replicas_of(cluster.myself());
                 let working = replicas.filter(|&replica| !cluster.nodes()[replica].has_failed());

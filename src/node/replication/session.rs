@@ -582,9 +582,9 @@ impl Replication {
     /// until the new primary has all of it.
     fn extends_log(&self, env: &Env<'_>) -> bool {
         let is_committing =
-            env.cluster.as_ref().is_some_and(|it| it.role.is_committing_before_failover());
+            env.cluster.as_ref().is_some_and(|it| it.role().is_committing_before_failover());
         let is_paused = env.pause.is_for_failover() && !is_committing;
-        let leads = !self.is_replica() && env.cluster.as_ref().is_none_or(|it| it.role.leads());
+        let leads = !self.is_replica() && env.cluster.as_ref().is_none_or(|it| it.role().leads());
         leads && self.failover.is_none() && !is_paused
     }
 }

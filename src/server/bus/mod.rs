@@ -88,7 +88,7 @@ fn token(id: LinkId) -> Token {
 
 /// The time after which TCP keepalive probes a silent link (Redis: clusterAcceptHandler).
 fn keepalive_s(core: &Core) -> u64 {
-    let node_timeout_ms = core.cluster.as_ref().map_or(0, |it| it.settings.node_timeout_ms);
+    let node_timeout_ms = core.cluster.as_ref().map_or(0, |it| it.settings().node_timeout_ms);
     (node_timeout_ms / 1000 * 2).clamp(1, 32_767)
 }
 
@@ -215,8 +215,8 @@ impl Bus {
         }
         let is_waiting = core.durability.has_uncommitted_changes() && core.quorum().is_required();
         if let Some((cluster, env)) = core.cluster_and_env() {
-            cluster.with_role(|role, cx| role.note_uncommitted_writes(is_waiting, cx.out));
-            if cluster.shared.wants_save(env.now_ms) {
+            cluster.note_uncommitted_writes(is_waiting);
+            if cluster.shared().wants_save(env.now_ms) {
                 shared_file::save(self.file.path(), cluster, env.now_ms);
             }
             cluster.before_sleep(env);
@@ -226,13 +226,13 @@ impl Bus {
 
     /// Sends the packets that this turn has queued.
     pub fn flush(&mut self, core: &mut Core) {
-        if core.cluster.as_ref().is_some_and(|cluster| cluster.role.has_members())
+        if core.cluster.as_ref().is_some_and(|cluster| cluster.role().has_members())
             && core.has_whole_data()
         {
             let awaited = core.durability.awaited_offset();
-            core.cluster_and_env().into_iter().for_each(|(it, env)| {
-                it.with_role(|role, cx| role.exchange_commit_point(awaited, env, cx))
-            });
+            core.cluster_and_env()
+                .into_iter()
+                .for_each(|(it, env)| it.exchange_commit_point(awaited, env));
             self.carry_out(core);
         }
         for id in std::mem::take(&mut self.unsent) {
@@ -269,8 +269,7 @@ impl Bus {
             return self.warn_of_protected_mode(&new, env.now_ms);
         }
         log::debug!("Accepting cluster node connection from {}", new.peer);
-        let id =
-            cluster.peers.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
+        let id = cluster.link_accepted(&link::ip(&new.peer), &link::ip(&new.local), env.now_ms);
         match Link::accepted(new, ways, &self.registry, token(id), env.now_ms) {
             Ok(link) => {
                 self.links.insert(id, link);
@@ -278,7 +277,7 @@ impl Bus {
             }
             Err(error) => {
                 log::debug!("Error creating an accepting connection for cluster node: {error}");
-                cluster.peers.link_closed(id);
+                cluster.link_closed(id);
             }
         }
     }
@@ -323,7 +322,7 @@ impl Bus {
             Ok(None) => self.resolving.extend(link.is_resolving().then_some(id)),
             Err(error) => {
                 let (known, peer, words) =
-                    (cluster.peers.links().get(id), link.peer(), strerror(&error));
+                    (cluster.peers().links().get(id), link.peer(), strerror(&error));
                 if peer.is_empty() {
                     let host = known.map_or("", |known| &known.peer_ip);
                     log::debug!("Unable to connect to Cluster Node {host} -> {words}");
@@ -332,7 +331,7 @@ impl Bus {
                     let name = node.map_or("", |node| cluster.nodes()[node].id.as_str());
                     log::debug!("Connection with Node {name} at {peer} failed: {words}");
                 }
-                cluster.peers.link_failed(id, error.kind() == io::ErrorKind::ConnectionRefused);
+                cluster.link_failed(id, error.kind() == io::ErrorKind::ConnectionRefused);
                 self.lose(id, core);
             }
         }
@@ -341,7 +340,7 @@ impl Bus {
     /// Closes a link and reports this to the cluster.
     pub fn lose(&mut self, id: LinkId, core: &mut Core) {
         self.remove(id, core);
-        core.cluster.iter_mut().for_each(|cluster| cluster.peers.link_closed(id));
+        core.cluster.iter_mut().for_each(|cluster| cluster.link_closed(id));
     }
 
     fn remove(&mut self, id: LinkId, core: &mut Core) {
@@ -355,8 +354,8 @@ impl Bus {
     fn charge(&mut self, id: LinkId, core: &mut Core) {
         let (Some(link), Some(cluster)) = (self.links.get_mut(&id), &core.cluster) else { return };
         // A link that this node still opens holds nothing of its peer.
-        let is_dialing = cluster.peers.links().get(id).is_some_and(|known| !known.connected);
-        if is_dialing || link.has_proof() || cluster.peers.knows_peer(id) {
+        let is_dialing = cluster.peers().links().get(id).is_some_and(|known| !known.connected);
+        if is_dialing || link.has_proof() || cluster.peers().knows_peer(id) {
             return core.clients.preauth_mut().release(&mut link.preauth);
         }
         let mut cost = link.cost();
@@ -367,10 +366,10 @@ impl Bus {
     /// Closes links that have no known node and were silent for a long time.
     fn close_strangers(&mut self, core: &mut Core) {
         let Some((cluster, env)) = core.cluster_and_env() else { return };
-        let patience_ms = BUS_UNKNOWN_LINK_MS.max(cluster.settings.node_timeout_ms * 2);
+        let patience_ms = BUS_UNKNOWN_LINK_MS.max(cluster.settings().node_timeout_ms * 2);
         let silent = self.links.iter().filter(|(id, link)| {
             env.now_ms.saturating_sub(link.heard_ms) > patience_ms
-                && cluster.peers.links().get(**id).is_none_or(|known| known.node.is_none())
+                && cluster.peers().links().get(**id).is_none_or(|known| known.node.is_none())
         });
         for id in silent.map(|(id, _)| *id).collect::<Vec<_>>() {
             log::debug!("Closing a silent cluster link with {}", self.links[&id].peer());
@@ -518,7 +517,7 @@ impl Bus {
         if loads_own_files && !fsync {
             // The load may still refuse the start. So changes that may be lost wait for its end.
             cluster.note_saved(true, env.now_ms);
-            return cluster.store.request_save(Urgency::Write);
+            return cluster.request_save(Urgency::Write);
         }
         let saved = self.file.save(&cluster.to_nodes_conf(), fsync).is_ok();
         cluster.note_saved(saved, env.now_ms);
@@ -561,7 +560,7 @@ impl Bus {
     fn on_queue_change(&mut self, id: LinkId, core: &mut Core) {
         self.list_unsent(id);
         if let (Some(link), Some(cluster)) = (self.links.get(&id), &mut core.cluster) {
-            cluster.peers.note_link_queue(id, link.queue.unsent_bytes(), link.allocated_bytes());
+            cluster.note_link_queue(id, link.queue.unsent_bytes(), link.allocated_bytes());
         }
         self.charge(id, core);
     }
@@ -597,7 +596,7 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
     let Some((autopilot, cluster, env)) = core.autopilot_and_env() else { return (0, Stop::Gone) };
     let mut consumed = 0;
     for _ in 0..BUS_PACKETS_PER_TURN {
-        let Some(known) = cluster.peers.links().get(id) else { return (consumed, Stop::Gone) };
+        let Some(known) = cluster.peers().links().get(id) else { return (consumed, Stop::Gone) };
         let rest = &bytes[consumed..];
         let length = match frame_len(rest) {
             Ok(Some(length)) => length,
@@ -617,7 +616,7 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
         if debug.drops_packet(kind_of(packet)) {
             log::warn!("Dropping packet that matches debug drop filter");
             if let Some(kind) = kind_of(packet).and_then(MessageKind::from_wire) {
-                cluster.peers.stats.received[kind as usize] += 1;
+                cluster.count_dropped_packet(kind);
             }
             if debug.closes_link_on_drop {
                 return (consumed, Stop::Gone);
@@ -629,9 +628,9 @@ fn take_packets(id: LinkId, link: &mut Link, bytes: &[u8], core: &mut Core) -> (
             false => cluster.receive(id, packet, env),
         }
         autopilot.take_notices(cluster, env);
-        cluster.peers.dial_back(id, env.now_ms);
+        cluster.dial_back(id, env.now_ms);
     }
-    match cluster.peers.links().get(id) {
+    match cluster.peers().links().get(id) {
         Some(_) => (consumed, Stop::Budget),
         None => (consumed, Stop::Gone),
     }
@@ -645,7 +644,7 @@ fn kind_of(packet: &[u8]) -> Option<u16> {
 /// Counts and logs an invalid packet. The link must be closed then, because the start of the next
 /// packet is unknown.
 fn refuse(cluster: &mut Cluster, link: &Link, reason: Malformed) {
-    cluster.peers.stats.malformed += 1;
+    cluster.count_malformed_packet();
     log::warn!(
         "Bad message length or signature received on the Cluster bus from {} ({reason})",
         link.peer()

@@ -41,8 +41,8 @@ pub(super) fn load(nodes_conf: &Path, nodes_text: &[u8]) -> io::Result<Items> {
 /// Replaces the file, and tells the cluster the result.
 #[cold]
 pub(super) fn save(nodes_conf: &Path, cluster: &mut Cluster, now_ms: u64) {
-    let (path, text) = (path_beside(nodes_conf), cluster.shared.to_file(cluster.me().id));
+    let (path, text) = (path_beside(nodes_conf), cluster.shared().to_file(cluster.me().id));
     let new = Replacement::private(path.with_added_extension("tmp"), &text);
     let saved = new.and_then(|new| new.commit(&path));
-    cluster.shared.note_saved(saved.map(drop).map_err(|it| strerror(&it.error)), now_ms);
+    cluster.shared_mut().note_saved(saved.map(drop).map_err(|it| strerror(&it.error)), now_ms);
 }

@@ -47,7 +47,7 @@ impl SavedState {
         let bus = bound.first().and_then(Listener::address).map_or(0, |address| address.port());
         let ports = Ports { bus, ..core.ports };
         let mut cluster = self.cluster(core, ports)?;
-        cluster.shared = Shared::restored(std::mem::take(&mut self.items));
+        *cluster.shared_mut() = Shared::restored(std::mem::take(&mut self.items));
         let settings = autopilot_settings(&core.config);
         let autopilot = Autopilot::start(&mut cluster, settings, Rng::seeded(core.rng.next_u64()));
         let autopilot = autopilot.map_err(|error| self.corrupted(error))?;

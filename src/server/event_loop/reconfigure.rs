@@ -161,8 +161,8 @@ impl<'a> Reconfiguration<'a> {
         let (Some(bus), Some(cluster)) = (&mut self.bus, &mut core.cluster) else {
             return true;
         };
-        cluster.store.request_save(Urgency::Sync);
-        cluster.shared.request_save();
+        cluster.request_save(Urgency::Sync);
+        cluster.shared_mut().request_save();
         let mine = cluster.me().id;
         succeeds(bus.file().relocate(path, mine.as_str()))
     }

@@ -78,9 +78,7 @@ impl EventLoop {
         self.process.notify_supervisor(core, "STOPPING=1\n");
         let timeout_ms = u64::from(core.config.shutdown_timeout) * 1000;
         let offset = core.log.end();
-        core.cluster
-            .iter_mut()
-            .for_each(|cluster| cluster.with_role(|role, cx| role.begin_shutdown(cx)));
+        core.cluster.iter_mut().for_each(|cluster| cluster.begin_shutdown());
         let hands_over = begin_handover(core, options);
         // Waiting for replicas pauses writes, and a busy script cannot be paused.
         let is_urgent = options.now || !core.has_whole_data();
@@ -128,7 +126,7 @@ impl EventLoop {
         if let Some(signals) = self.process.signals() {
             signals.reset();
         }
-        core.cluster.iter_mut().for_each(|cluster| cluster.role.cancel_shutdown());
+        core.cluster.iter_mut().for_each(|cluster| cluster.cancel_shutdown());
         if let Lifecycle::WaitingForReplicas { .. } = core.lifecycle {
             core.lifecycle = Lifecycle::Running;
             self.end_pause(core, PauseBy::Shutdown);
@@ -284,9 +282,9 @@ fn begin_handover(core: &mut Core, options: ShutdownOptions) -> bool {
     } else if core.config.shutdown_timeout == 0 {
         warn_of_no_handover("shutdown-timeout is 0");
     } else {
-        cluster.role.begin_handover(core.now.ms());
+        cluster.begin_handover(core.now.ms());
     }
-    cluster.role.is_handing_over()
+    cluster.role().is_handing_over()
 }
 
 /// Whether the wait for the replicas is over. Continues a handover.
@@ -297,10 +295,10 @@ fn has_waited(core: &mut Core, options: ShutdownOptions, offset: u64, until_ms: 
     let Some(cluster) = &mut core.cluster else {
         return is_late || core.replication.all_have(offset);
     };
-    match cluster.with_role(|role, cx| role.poll_handover(&replicas, now_ms, cx)) {
+    match cluster.poll_handover(&replicas, now_ms) {
         Some(Handover::Running) if !is_late => return false,
         Some(Handover::Running) if cluster.has_slots() => {
-            cluster.with_role(|role, cx| role.begin_shutdown(cx));
+            cluster.begin_shutdown();
             warn_of_no_handover("shutdown-timeout has passed");
         }
         Some(Handover::Running | Handover::Done) => log::info!("The slots are handed over."),
@@ -317,7 +315,7 @@ fn warn_of_no_handover(reason: &str) {
 /// How long the loop may sleep before a shutdown needs the next turn.
 #[inline]
 pub(super) fn wait(core: &Core) -> Duration {
-    let hands_over = core.cluster.as_ref().is_some_and(|cluster| cluster.role.is_handing_over());
+    let hands_over = core.cluster.as_ref().is_some_and(|cluster| cluster.role().is_handing_over());
     if hands_over { HANDOVER_POLL } else { Duration::MAX }
 }
 

@@ -68,7 +68,7 @@ fn with_defaults(mut config: Config) -> Config {
 /// cluster. So clients see the right role while the data is loading.
 fn begin_role(core: &mut Core) {
     let follows = match &core.cluster {
-        Some(cluster) => cluster.me().is_replica() || cluster.role.is_recovering(),
+        Some(cluster) => cluster.me().is_replica() || cluster.role().is_recovering(),
         None => core.config.replicaof.is_some(),
     };
     if follows {

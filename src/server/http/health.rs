@@ -67,7 +67,7 @@ fn data(core: &Core) -> Result<String, String> {
 }
 
 fn lacks_items(core: &Core) -> bool {
-    core.cluster.as_ref().is_some_and(|it| it.shared.is_behind(it.nodes()))
+    core.cluster.as_ref().is_some_and(|it| it.shared().is_behind(it.nodes()))
 }
 
 /// Why writes and PING get the error MISCONF, if they do.
@@ -83,8 +83,8 @@ fn disk_trouble(core: &Core) -> Option<&'static str> {
 /// Whether the cluster accepts commands. None if the node is standalone.
 fn cluster(core: &Core) -> Option<Result<String, String>> {
     let cluster = core.cluster.as_deref()?;
-    Some(match cluster.routing.state() {
-        _ if cluster.peers.has_left_cluster() => Err("this node has left its cluster".into()),
+    Some(match cluster.routing().state() {
+        _ if cluster.peers().has_left_cluster() => Err("this node has left its cluster".into()),
         State::Ok => Ok("accepts commands".into()),
         State::Fail => Err(trouble(core, cluster)),
     })
@@ -100,7 +100,7 @@ fn shard(core: &Core) -> Option<Result<String, String>> {
         }
         true => Some(membership(cluster)),
         false if !cluster.has_slots() => None,
-        false if cluster.role.has_members() => Some(lease(cluster)),
+        false if cluster.role().has_members() => Some(lease(cluster)),
         false => {
             cluster.members().lacks_members().then(|| Err("the shard has no members yet".into()))
         }
@@ -109,12 +109,12 @@ fn shard(core: &Core) -> Option<Result<String, String>> {
 
 /// Why a shard could not yet rely on this node if another node stopped.
 fn missing_part(core: &Core) -> Option<&'static str> {
-    let cluster = core.cluster.as_deref().filter(|it| it.routing.state() == State::Ok)?;
+    let cluster = core.cluster.as_deref().filter(|it| it.routing().state() == State::Ok)?;
     let Some(primary) = cluster.nodes().my_primary() else {
         let is_needed = core.autopilot.as_ref()?.is_needed_as_replica(cluster, clock::now_ms());
         return is_needed.then_some("a shard lacks a node, and this spare has no copy yet");
     };
-    if !cluster.peers.is_reachable(primary) || primary.inbound.is_none() {
+    if !cluster.peers().is_reachable(primary) || primary.inbound.is_none() {
         return Some("the primary cannot hand over, because a link on the cluster bus is missing");
     }
     counts_unmet_node(cluster).then_some("elections still count a node that this one has never met")
@@ -124,17 +124,17 @@ fn missing_part(core: &Core) -> Option<&'static str> {
 /// its former self at most from gossip, which names no shard.
 fn counts_unmet_node(cluster: &Cluster) -> bool {
     let is_met = |node: &Node| node.is_heard() || node.shard == cluster.me().shard;
-    if cluster.settings.is_group() && !cluster.role.has_members() {
+    if cluster.settings().is_group() && !cluster.role().has_members() {
         return !cluster.nodes().values().all(|node| node.in_handshake() || is_met(node));
     }
-    let mut members = cluster.role.shard().members().electing().flat_map(|it| &it.members);
+    let mut members = cluster.role().shard().members().electing().flat_map(|it| &it.members);
     !members.all(|id| cluster.nodes().with_id(id).is_some_and(is_met))
 }
 
 /// Whether this replica could take over, so that a rolling update may stop the next node.
 fn membership(cluster: &Cluster) -> Result<String, String> {
-    let is_member = cluster.role.shard().members().current.members.contains(&cluster.me().id);
-    match (is_member, cluster.role.shard().is_complete()) {
+    let is_member = cluster.role().shard().members().current.members.contains(&cluster.me().id);
+    match (is_member, cluster.role().shard().is_complete()) {
         (true, true) => Ok("a member with all its data".into()),
         (true, false) => Err("this member has not caught up since its start".into()),
         (false, _) => Err("this replica is not a member yet".into()),
@@ -142,7 +142,7 @@ fn membership(cluster: &Cluster) -> Result<String, String> {
 }
 
 fn lease(cluster: &Cluster) -> Result<String, String> {
-    match cluster.role.has_lease(clock::now_ms()) {
+    match cluster.role().has_lease(clock::now_ms()) {
         true => Ok("a primary with a lease".into()),
         false => Err("this primary has no lease from its replicas".into()),
     }
@@ -157,10 +157,10 @@ fn trouble(core: &Core, cluster: &Cluster) -> String {
         }
         _ => {}
     }
-    if cluster.role.is_recovering() {
+    if cluster.role().is_recovering() {
         return "this primary has restarted, and waits for an election in its shard".into();
     }
-    if cluster.settings.is_group()
+    if cluster.settings().is_group()
         && let Some(primary) = cluster.group().primary()
     {
         return match cluster.nodes()[primary].has_failed() {
@@ -169,14 +169,14 @@ fn trouble(core: &Core, cluster: &Cluster) -> String {
         };
     }
     let free = base::limits::SLOTS - cluster.slots().assigned();
-    let (failed, silent) = (cluster.routing.slots_fail(), cluster.routing.slots_pfail());
+    let (failed, silent) = (cluster.routing().slots_fail(), cluster.routing().slots_pfail());
     if cluster.slots().assigned() == 0 {
         return "no slots are assigned: create the cluster first".into();
     }
-    if cluster.settings.require_full_coverage && free > 0 {
+    if cluster.settings().require_full_coverage && free > 0 {
         return format!("{free} slots have no owner");
     }
-    if cluster.settings.require_full_coverage && failed > 0 {
+    if cluster.settings().require_full_coverage && failed > 0 {
         return format!("the owners of {failed} slots have failed");
     }
     if silent + failed > 0 {

@@ -52,7 +52,7 @@ pub fn nodes(visitor: &Visitor<'_>, request: &Request<'_>) -> Response {
                 top_keys(overview, |it| &it.hottest, json.name("hottest"));
                 top_keys(overview, |it| &it.biggest, json.name("biggest"));
             }
-            if let Some(name) = &cluster.settings.group {
+            if let Some(name) = &cluster.settings().group {
                 let state = core.group_view().map_or("forming", |view| view.standing.word());
                 json.name("group").text(name.as_bytes());
                 json.name("group_state").text(state.as_bytes());
@@ -124,7 +124,7 @@ fn top_keys(overview: &Overview, list: fn(&TopKeys) -> &[TopKey], json: &mut Jso
 
 fn cluster_fields(cluster: &Cluster, from: u64, overview: Option<&Overview>, json: &mut Json) {
     let rest = || cluster.nodes().iter().filter(|(index, _)| index.get() as u64 >= from);
-    json.name("state").text(if cluster.routing.state() == State::Ok { b"ok" } else { b"fail" });
+    json.name("state").text(if cluster.routing().state() == State::Ok { b"ok" } else { b"fail" });
     json.name("me").text(cluster.me().id.as_bytes());
     json.name("moving").list(|json| moving(cluster, json));
     json.name("nodes").list(|json| {
@@ -186,7 +186,7 @@ fn describe(
     };
     json.object(|json| {
         json.name("id").text(node.id.as_bytes());
-        let leader = cluster.leaders.leader_of(index, cluster.nodes());
+        let leader = cluster.leaders().leader_of(index, cluster.nodes());
         json.name("leader").text(cluster.nodes()[leader].id.as_bytes());
         json.name("name").text(node.human_name.as_bytes());
         json.name("host").text(cluster.router().endpoint(index, Viewer::default()).as_bytes());

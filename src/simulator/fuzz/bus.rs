@@ -54,7 +54,7 @@ impl Victim {
     fn new(setup: u8) -> (Victim, &'static World) {
         let [is_group, has_members, has_seeds] = [4, 8, 16].map(|bit| setup & bit != 0);
         let (world, number) = (&WORLDS[usize::from(is_group)], usize::from(setup % 4));
-        let mut settings = alone(number).settings;
+        let mut settings = alone(number).settings().clone();
         settings.group = is_group.then(|| "group".into());
         settings.replicas_to_ack = Acks::fixed(has_members.into());
         settings.seeds.extend(has_seeds.then(|| Seed { host: IP.into(), bus_port: 17_000 }));
@@ -70,7 +70,7 @@ impl Victim {
         let settings = autopilot::Settings {
             bootstrap_nodes: 2,
             replicas_per_shard: 1,
-            auto_balance: cluster.settings.has_seeds(),
+            auto_balance: cluster.settings().has_seeds(),
             replaces_lost_shards: true,
         };
         let autopilot = Autopilot::start(&mut cluster, settings, Rng::seeded(1)).ok()?;
@@ -83,7 +83,7 @@ impl Victim {
     }
 
     fn accept(&mut self) -> LinkId {
-        self.cluster.peers.link_accepted(IP, IP, START_MS + self.time_ms)
+        self.cluster.link_accepted(IP, IP, START_MS + self.time_ms)
     }
 
     fn receive(&mut self, link: LinkId, packet: &[u8]) {
@@ -122,8 +122,8 @@ impl Victim {
         if cluster.has_entries() {
             cluster.take_entries();
         }
-        if cluster.slot_states.awaits_log() {
-            let has_members = cluster.role.has_members();
+        if cluster.slot_states().awaits_log() {
+            let has_members = cluster.role().has_members();
             let progress = LogProgress { end: 1, replicated: 1, stored: 1, has_members };
             cluster.note_log_progress(progress, env.now_ms);
         }
@@ -180,7 +180,7 @@ impl Victim {
         let usual = forger.pick(&world.headers);
         let packet = encode(&forger.header(usual), &body);
         let mut links = vec![self.accept(); 3];
-        links.extend(self.cluster.peers.links().iter().filter(|it| !it.1.inbound).map(|it| it.0));
+        links.extend(self.cluster.peers().links().iter().filter(|it| !it.1.inbound).map(|it| it.0));
         match (forger.pick(&links), forger.below(16)) {
             (link, 1) => self.cluster.receive_while_busy(link, &packet, env),
             (link, _) => self.receive(link, &packet),
@@ -208,7 +208,7 @@ pub fn cluster(input: &[u8]) -> bool {
     let Some((&setup, choices)) = input.split_first() else { return false };
     let victim = attacked(setup, choices);
     victim.restarted();
-    victim.cluster.peers.stats.malformed < victim.cluster.peers.stats.received.iter().sum()
+    victim.cluster.peers().stats.malformed < victim.cluster.peers().stats.received.iter().sum()
 }
 
 pub fn cluster_seeds() -> Seeds {
@@ -238,7 +238,7 @@ pub fn packets(input: &[u8]) -> bool {
     let link = victim.accept();
     with_bounded_memory(&bytes, || victim.cluster.receive(link, &bytes, after(0)));
     victim.end_turn();
-    victim.cluster.peers.stats.malformed == 0
+    victim.cluster.peers().stats.malformed == 0
 }
 
 fn packet_seed(setup: u8, packet: &[u8]) -> Vec<u8> {
@@ -262,7 +262,7 @@ pub fn packet_seeds() -> Seeds {
 
 /// The input is the file.
 pub fn nodes_conf(input: &[u8]) -> bool {
-    static SETTINGS: LazyLock<cluster::Settings> = LazyLock::new(|| alone(0).settings);
+    static SETTINGS: LazyLock<cluster::Settings> = LazyLock::new(|| alone(0).settings().clone());
     let read = || Cluster::from_nodes_conf(input, SETTINGS.clone(), Rng::seeded(1), START_MS);
     let Ok(cluster) = with_bounded_memory(input, read) else { return false };
     let Some(mut victim) = Victim::start(cluster, 0) else { return false };

@@ -40,12 +40,12 @@ fn slots_of(cluster: &Cluster, node: NodeIndex) -> SlotSet {
 }
 
 fn primary_of(cluster: &Cluster, node: &Node) -> Option<NodeId> {
-    node.replica_of.map(|primary| cluster.peers.nodes[primary].id)
+    node.replica_of.map(|primary| cluster.nodes()[primary].id)
 }
 
 fn check_view(cluster: &Cluster, members: &[Member]) -> Result<(), String> {
-    if cluster.peers.nodes.len() != members.len() {
-        return Err(format!("knows {} of {} nodes", cluster.peers.nodes.len(), members.len()));
+    if cluster.nodes().len() != members.len() {
+        return Err(format!("knows {} of {} nodes", cluster.nodes().len(), members.len()));
     }
     for member in members {
         if let Some(what) = member.difference(cluster) {
@@ -53,14 +53,14 @@ fn check_view(cluster: &Cluster, members: &[Member]) -> Result<(), String> {
         }
     }
     let is_covered = cluster.slots().assigned() == SLOTS;
-    if (cluster.routing.state() == State::Ok) != is_covered {
+    if (cluster.routing().state() == State::Ok) != is_covered {
         return Err(format!(
             "is {:?} with {} slots",
-            cluster.routing.state(),
+            cluster.routing().state(),
             cluster.slots().assigned()
         ));
     }
-    match (cluster.peers.stats.malformed, cluster.peers.stats.link_buffer_limit_exceeded) {
+    match (cluster.peers().stats.malformed, cluster.peers().stats.link_buffer_limit_exceeded) {
         (0, 0) => Ok(()),
         (packets, links) => Err(format!("had {packets} malformed packets and {links} full links")),
     }
@@ -89,7 +89,7 @@ fn check_claims(members: &[Member]) -> Result<(), String> {
 
 impl Member {
     fn new(host: HostId, cluster: &Cluster) -> Member {
-        let (me, announced) = (cluster.me(), cluster.settings.announce_ip.clone());
+        let (me, announced) = (cluster.me(), cluster.settings().announce_ip.clone());
         let ip = announced.unwrap_or_else(|| address(host).ip().to_string().into());
         Member {
             host,
@@ -97,15 +97,15 @@ impl Member {
             address: Address { ip, ..me.address },
             primary: primary_of(cluster, me),
             slots: slots_of(cluster, cluster.myself()),
-            current_epoch: cluster.leaders.current_epoch(),
+            current_epoch: cluster.leaders().current_epoch(),
         }
     }
 
     /// Names the first property of this member that `viewer` sees differently.
     fn difference(&self, viewer: &Cluster) -> Option<&'static str> {
-        let Some(index) = viewer.peers.nodes.find(&self.me.id) else { return Some("membership") };
-        let (seen, me) = (&viewer.peers.nodes[index], &self.me);
-        let link = seen.link.and_then(|link| viewer.peers.links().get(link));
+        let Some(index) = viewer.nodes().find(&self.me.id) else { return Some("membership") };
+        let (seen, me) = (&viewer.nodes()[index], &self.me);
+        let link = seen.link.and_then(|link| viewer.peers().links().get(link));
         let properties = [
             ("address", seen.address == self.address),
             ("health", !seen.is(UNHEALTHY)),
@@ -114,7 +114,7 @@ impl Member {
             ("primary", primary_of(viewer, seen) == self.primary),
             ("shard", seen.shard == me.shard),
             ("config epoch", !me.is_primary() || seen.config_epoch == me.config_epoch),
-            ("current epoch", viewer.leaders.current_epoch() == self.current_epoch),
+            ("current epoch", viewer.leaders().current_epoch() == self.current_epoch),
             ("slots", slots_of(viewer, index) == self.slots),
         ];
         properties.into_iter().find(|(_, is_equal)| !is_equal).map(|(name, _)| name)

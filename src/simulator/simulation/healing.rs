@@ -63,14 +63,14 @@ fn check_owners(nodes: &Nodes) -> Result<(), String> {
         if cluster.me().is_replica() {
             return Ok(());
         }
-        let slots = cluster.slot_states.select(|state| state.service == Service::Served);
+        let slots = cluster.slot_states().select(|state| state.service == Service::Served);
         if served.intersects(&slots) {
             return Err("serves a slot of another primary");
         }
         served.add(&slots);
         owners.push((cluster.me().id, slots));
         let open = cluster.slots().migrating().len() + cluster.slots().importing().len();
-        if open > 0 && cluster.settings.has_seeds() { Err("has an open slot") } else { Ok(()) }
+        if open > 0 && cluster.settings().has_seeds() { Err("has an open slot") } else { Ok(()) }
     })?;
     owners.retain(|(_, slots)| !slots.is_empty());
     for_each_cluster(nodes, |cluster| {
@@ -100,10 +100,11 @@ fn for_each_cluster(
 fn check_autopilot(nodes: &Nodes) -> Result<(), Finding> {
     let deployed = nodes.deployed();
     let trouble = |node: &Node| {
-        let cluster = node.core.cluster.as_ref().filter(|cluster| cluster.settings.has_seeds())?;
+        let cluster =
+            node.core.cluster.as_ref().filter(|cluster| cluster.settings().has_seeds())?;
         let status = node.core.autopilot_status();
         // A node whose address another node has taken is forgotten only after a minute.
-        let known = cluster.peers.nodes.iter().filter(|(_, it)| !it.is(NodeFlags::NOADDR)).count();
+        let known = cluster.nodes().iter().filter(|(_, it)| !it.is(NodeFlags::NOADDR)).count();
         let is_fine = known == deployed.len() && status.activity == Activity::Idle;
         (!is_fine).then(|| format!("has {status:?}\n{}", cluster.to_nodes_conf()))
     };

@@ -65,7 +65,7 @@ fn shards(nodes: &Nodes) -> Vec<Shard> {
         let key = keys.find(|key| slots.contains(Slot::of_key(key.as_bytes())))?;
         let is_replica =
             |node: &Node| node.replica_of == Some(cluster.myself()) && !node.is(NodeFlags::NOADDR);
-        let size = 1 + cluster.peers.nodes.iter().filter(|(_, node)| is_replica(node)).count();
+        let size = 1 + cluster.nodes().iter().filter(|(_, node)| is_replica(node)).count();
         Some(Shard { primary, key, size })
     };
     let shard = |node| nodes.look(node, |it| describe(node, it.core.cluster.as_ref()?))?;
@@ -87,7 +87,7 @@ fn dispensable(nodes: &Nodes, plan: &Plan, shards: &[Shard]) -> Vec<HostId> {
 /// The longest time for which a replica tolerates a stalled primary. Earlier faults may have
 /// doubled it.
 fn stall_wait(nodes: &Nodes) -> Duration {
-    let wait_ms = |cluster: &Cluster| cluster.role.stall_wait_ms(&cluster.settings);
+    let wait_ms = |cluster: &Cluster| cluster.role().stall_wait_ms(cluster.settings());
     let of_node = |node| nodes.look(node, |it| it.core.cluster.as_deref().map(wait_ms))?;
     ms(nodes.deployed().into_iter().filter_map(of_node).max().unwrap_or(0))
 }

@@ -103,8 +103,8 @@ impl Watch {
             self.check_seeds(&mut summary, cluster);
             self.check_lease(node, &mut summary, cluster);
             if cluster.has_slots()
-                && cluster.role.leads()
-                && !cluster.role.has_members()
+                && cluster.role().leads()
+                && !cluster.role().has_members()
                 && !cluster.members().lacks_members()
             {
                 self.find(Anomaly::LostPromise, format!("node {node} commits alone"));
@@ -151,14 +151,14 @@ impl Watch {
             let mut seeds = net().resolve("service").expect("the name exists").into_iter();
             summary.is_misled |= seeds.any(|ip| namespace_at(ip).is_some_and(|it| it != own));
         }
-        let is_first = std::mem::replace(&mut summary.cluster, cluster.peers.cluster_id())
-            != cluster.peers.cluster_id();
+        let is_first = std::mem::replace(&mut summary.cluster, cluster.peers().cluster_id())
+            != cluster.peers().cluster_id();
         let is_joined = |other: &Summary| {
             let was_misled = summary.is_misled || other.is_misled && other.cluster.is_some();
-            other.namespace != own && other.cluster == cluster.peers.cluster_id() && was_misled
+            other.namespace != own && other.cluster == cluster.peers().cluster_id() && was_misled
         };
         if is_first
-            && cluster.peers.cluster_id().is_some()
+            && cluster.peers().cluster_id().is_some()
             && self.nodes.borrow().values().any(is_joined)
         {
             simulated::trace("!! the seeds of a new node have led into the other deployment");
@@ -170,9 +170,9 @@ impl Watch {
 impl Lease {
     fn of(node: HostId, cluster: &Cluster) -> Option<Lease> {
         let now_ms = clock::now_ms();
-        if !cluster.role.has_members()
-            || !cluster.role.has_lease(now_ms)
-            || cluster.routing.state() != State::Ok
+        if !cluster.role().has_members()
+            || !cluster.role().has_lease(now_ms)
+            || cluster.routing().state() != State::Ok
         {
             return None;
         }
@@ -180,7 +180,7 @@ impl Lease {
         let mut slots = table.owned_by(cluster.myself())?.clone();
         table.migrating().chain(table.importing()).for_each(|(slot, _)| _ = slots.remove(slot));
         // A part of the current millisecond has passed. A lone member has an endless lease.
-        let left_ms = (cluster.role.shard().lease_until_ms() - now_ms - 1).min(u32::MAX.into());
+        let left_ms = (cluster.role().shard().lease_until_ms() - now_ms - 1).min(u32::MAX.into());
         let speed = 1.0 + simulated::host(node, |host| host.drift_ppm) as f64 / 1e6;
         Some(Lease { slots, end: simulated::now() + ms(left_ms).div_f64(speed) })
     }

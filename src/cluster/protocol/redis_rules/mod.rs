@@ -6,18 +6,17 @@
 //! (invariant 11 of `slot_map/`). Config epochs change as in Redis in all clusters, because a
 //! foreign node may join at any time.
 
+mod claims;
 mod program;
 
-use consensus::shard::Term;
 use consensus::slot_map::Context;
-use consensus::slot_map::{Peer, Slots};
+use consensus::slot_map::Slots;
 
+pub(super) use self::claims::{on_update, process_claims};
 pub use self::program::Program;
 use crate::protocol::slot_states::{to_set, to_slots};
 use crate::protocol::wire::{Body, Header};
-use crate::protocol::{
-    Cluster, Env, Epoch, Leaders, NodeIndex, Nodes, Routing, Service, ShardId, SlotSet, SlotStates,
-};
+use crate::protocol::{Leaders, NodeIndex, Nodes, Routing, Service, ShardId, SlotSet, SlotStates};
 
 /// The rules of Redis, applied to the cluster as this node sees it at one moment.
 #[derive(Clone, Copy)]
@@ -177,85 +176,5 @@ impl RedisRules<'_> {
             }
         }
         Ok(())
-    }
-}
-
-impl Cluster {
-    /// Processes the slots in a heartbeat. The role and the shard of the sender are up to date.
-    pub(super) fn process_claims(&mut self, sender: NodeIndex, header: &Header, env: Env) {
-        if header.extra.is_none() && self.peers.nodes[sender].is_primary() {
-            self.on_foreign_claim(sender, header.config_epoch, &header.slots, env);
-        } else if self.leaders.leader_of(sender, &self.peers.nodes) == sender
-            && self.slot_states.any(|it| it.has_view)
-        {
-            let (shard, slots) = (self.peers.nodes[sender].shard, to_slots(&header.slots));
-            self.slot_states.change(|map| map.on_claim(shard, &slots));
-        }
-        let node = &self.peers.nodes[sender];
-        let has_lost_epoch = node.config_epoch > header.config_epoch && node.has_slot_map();
-        if has_lost_epoch
-            && self.routing.slots().count_of(sender) > 0
-            && let Some(link) = node.link
-        {
-            let (node, config_epoch) = (node.id, node.config_epoch);
-            self.peers.send([link], Body::Update { node, config_epoch, slots: SlotSet::default() });
-        }
-        if self.leaders.is_mixed() {
-            self.update_slots();
-            if let Some(update) = self.redis_rules().update_for(sender, header) {
-                self.peers.send(self.peers.nodes[sender].link, update);
-            }
-        }
-    }
-
-    /// Applies the claim of a primary that writes no versions (Redis:
-    /// clusterUpdateSlotsConfigWith).
-    fn on_foreign_claim(&mut self, claimant: NodeIndex, epoch: Epoch, slots: &SlotSet, env: Env) {
-        let shard = self.peers.nodes[claimant].shard;
-        if shard == self.me().shard {
-            self.follow_successor();
-        }
-        self.update_slots();
-        if self.leaders.primary(shard) != Some(claimant) {
-            return;
-        }
-        if self.peers.nodes[claimant].is_foreign() {
-            self.leaders.forget_record(shard);
-        }
-        let peers = [(shard, Peer::Foreign { config_epoch: epoch.0 })].into();
-        self.with_slot_map(env, |states, cx| {
-            let cx = Context { peers: &peers, ..*cx };
-            states.change(|map| map.on_foreign_claim(shard, epoch.0, &to_slots(slots), &cx));
-        });
-    }
-
-    /// Processes an UPDATE: a known node names the slots and the config epoch of another node.
-    pub(super) fn on_update(&mut self, about: NodeIndex, epoch: Epoch, slots: &SlotSet, env: Env) {
-        if about == self.peers.nodes.myself() && self.me().is_replica() {
-            return log::info!("Discarding UPDATE message about myself.");
-        } else if about == self.peers.nodes.myself() {
-            // This node has announced the epoch, and has lost it with an unsaved nodes.conf.
-            return self.peers.nodes.raise_config_epoch(about, epoch, &mut self.out);
-        }
-        let node = &self.peers.nodes[about];
-        let shard = node.shard;
-        let is_new = node.config_epoch < epoch || node.is_replica();
-        let leader = self.leaders.leader_of(about, &self.peers.nodes);
-        let has_won = leader != about && self.peers.nodes[leader].config_epoch < epoch;
-        if !is_new || leader != about && !has_won {
-            return;
-        }
-        let term = Term { epoch: epoch.0, primary: node.id };
-        self.peers.nodes.raise_config_epoch(about, epoch, &mut self.out);
-        if self.peers.nodes[about].is_foreign() {
-            self.peers.nodes.set_as_primary(about, &mut self.out);
-        } else if has_won && !(shard == self.me().shard && self.role.has_members()) {
-            // The sender knows no terms. But a winner's config epoch is that of its election.
-            self.on_term(shard, term, env);
-        }
-        // A node that has been silent since this node's start may be foreign, too.
-        if !self.peers.nodes[about].has_slot_map() {
-            self.on_foreign_claim(about, epoch, slots, env);
-        }
     }
 }

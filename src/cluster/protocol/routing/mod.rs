@@ -1,5 +1,6 @@
 //! Where does a request go? [`Routing`] has the slot table and the cluster state. Both are derived,
-//! and neither is saved. [`Router`] answers for one request, and describes the table for clients.
+//! and neither is saved. `derive.rs` keeps the table up to date. [`Router`] answers for one
+//! request, and describes the table for clients.
 //!
 //! The cluster state is ok if this node reaches the majority of voters. With
 //! cluster-require-full-coverage, all slots must be covered, too. A primary also waits for some
@@ -11,14 +12,15 @@
 //! 2. This node serves only slots of its own shard.
 //! 3. No more voters answer than exist.
 
+mod derive;
 mod describe;
 mod redirect;
 mod table;
 
 use base::limits::SLOTS;
 use base::slots::Slot;
-use consensus::slot_map::Ranges;
 
+pub(super) use self::derive::SlotSource;
 pub(super) use self::describe::{FLAG_NAMES, NO_FLAGS, Reader, is_aux};
 pub use self::redirect::{Census, Query, Route, Router};
 pub use self::table::SlotTable;
@@ -76,11 +78,6 @@ impl Routing {
     #[inline]
     pub fn slots(&self) -> &SlotTable {
         &self.slots
-    }
-
-    /// Replaces some rows. Returns the old and the new value of each row that has changed.
-    pub(super) fn update_rows(&mut self, rows: &Ranges<Row>) -> Ranges<(Row, Row)> {
-        self.slots.update(rows)
     }
 
     #[inline]

@@ -243,7 +243,7 @@ impl<'a> Router<'a> {
     // ---- the slot table
 
     /// The row for a slot of the map. `is_replaced` is whether this primary must not serve.
-    pub(crate) fn row_of(&self, status: &Status<ShardId>, is_replaced: bool) -> Row {
+    pub(super) fn row_of(&self, status: &Status<ShardId>, is_replaced: bool) -> Row {
         let me = self.nodes.me().shard;
         let (owner, open) = match status.route {
             slot_map::Route::Unassigned => (None, None),

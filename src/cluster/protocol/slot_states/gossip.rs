@@ -100,12 +100,12 @@ impl SlotStates {
     }
 
     /// A search would wait for ever for a keeper that had ended before this node came.
-    pub(crate) fn learn_ends(&mut self, ended: &BTreeMap<ShardId, End>, leaders: &Leaders) {
+    pub(crate) fn learn_ends(&mut self, ended: &BTreeMap<ShardId, End>) {
         let mut has_news = false;
         for (&shard, &end) in ended.iter().filter(|(_, end)| **end != End::Left) {
             let is_known = self.map().ended().contains_key(&shard)
                 || self.unnamed_ends.contains(&(shard, end));
-            if !is_known && leaders.any_node(shard).is_none() {
+            if !is_known {
                 self.on_shard_end(shard, end);
                 has_news = true;
             }

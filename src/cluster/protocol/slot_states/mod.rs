@@ -325,8 +325,8 @@ impl SlotStates {
         self.stray.clone().unwrap_or_else(|| (self.map.shard(), self.map.snapshot()))
     }
 
-    /// Changes what the keys of `slots` are, although no entry says so. Only a node that does not
-    /// lead may do that. The first entry of its next term puts the change into the log.
+    /// Changes what the keys of `slots` are on a replica of Valkey, whose primary announces imports
+    /// with commands instead of entries. If this node takes over, its first entry logs the change.
     pub(super) fn relabel(&mut self, slots: &SlotSet, keys: Keys<ShardId>) {
         assert!(self.primary.is_none(), "a primary changes records only by the rules of the map");
         let records = to_slots(slots).filter_map(|()| Some(Record { version: None, keys }));

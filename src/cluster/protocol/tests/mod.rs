@@ -33,8 +33,8 @@ impl Cluster {
             let forces = status.newest.map_or(0, |version| version.forces + 1);
             Some(Version::first(forces, shard, Kind::Take))
         });
-        self.slot_states.on_gossip(&Gossip { terms: Terms(Default::default()), versions });
-        self.update_slots();
+        let gossip = Gossip { terms: Terms(Default::default()), versions };
+        self.change_slots(|states| states.on_gossip(&gossip));
     }
 
     /// Logs and commits the entries of this primary, which has no replicas.
@@ -42,7 +42,6 @@ impl Cluster {
         self.take_entries();
         let (replicated, stored) = (u64::MAX, u64::MAX);
         self.note_log_progress(LogProgress { end: 1, replicated, stored, has_members: false }, 0);
-        self.update_slots();
     }
 }
 

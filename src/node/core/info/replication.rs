@@ -36,7 +36,7 @@ pub(super) fn replication(core: &Core, totals: &Totals, fields: &mut Fields) {
 fn group(core: &Core, cluster: &Cluster, fields: &mut Fields) {
     let view = core.group_view();
     let state = view.map_or("forming", |view| view.standing.word());
-    fields.add("failover_group", cluster.settings.group.as_deref().unwrap_or_default());
+    fields.add("failover_group", cluster.settings().group.as_deref().unwrap_or_default());
     fields.add("failover_group_state", Status(state == "ok", state));
     fields.add(
         "failover_group_nodes",
@@ -47,7 +47,7 @@ fn group(core: &Core, cluster: &Cluster, fields: &mut Fields) {
 
 /// The fields about the shard protocol.
 fn shard(cluster: &Cluster, fields: &mut Fields) {
-    let (shard, gap) = (cluster.role.shard(), cluster.members().gap());
+    let (shard, gap) = (cluster.role().shard(), cluster.members().gap());
     let promise = match gap {
         None => "holds",
         Some(Gap::NoMembers) => "no-members",
@@ -67,6 +67,8 @@ fn shard(cluster: &Cluster, fields: &mut Fields) {
     fields.add("shard_members_changing", !members.former.is_empty());
     fields.add("shard_replicas_to_ack", members.current.wanted_acks());
     fields.add("shard_data_complete", shard.is_complete());
-    fields
-        .add("shard_lease", cluster.role.has_members() && cluster.role.has_lease(clock::now_ms()));
+    fields.add(
+        "shard_lease",
+        cluster.role().has_members() && cluster.role().has_lease(clock::now_ms()),
+    );
 }

@@ -157,15 +157,15 @@ fn shows_cluster(core: &Core, totals: &Totals) -> bool {
 
 /// The fields of CLUSTER INFO.
 pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
-    let (me, stats) = (cluster.myself(), &cluster.peers.stats);
+    let (me, stats) = (cluster.myself(), &cluster.peers().stats);
     let my_epoch = cluster.nodes()[cluster.nodes().primary_of(me).unwrap_or(me)].config_epoch;
-    let is_ok = cluster.routing.state() == State::Ok;
+    let is_ok = cluster.routing().state() == State::Ok;
     let mut fields = Fields::default();
     fields.add("cluster_state", Status(is_ok, if is_ok { "ok" } else { "fail" }));
     fields.add("cluster_slots_assigned", cluster.slots().assigned());
-    fields.add("cluster_slots_ok", cluster.routing.slots_ok());
-    fields.add("cluster_slots_pfail", cluster.routing.slots_pfail());
-    fields.add("cluster_slots_fail", cluster.routing.slots_fail());
+    fields.add("cluster_slots_ok", cluster.routing().slots_ok());
+    fields.add("cluster_slots_pfail", cluster.routing().slots_pfail());
+    fields.add("cluster_slots_fail", cluster.routing().slots_fail());
     for (name, is_voter_only) in [("nodes", false), ("voting_nodes", true)] {
         for (state, flag) in [("pfail", NodeFlags::PFAIL), ("fail", NodeFlags::FAIL)] {
             let flagged = cluster.nodes().iter().filter(|(_, node)| node.is(flag));
@@ -175,8 +175,8 @@ pub fn cluster_fields(core: &Core, cluster: &Cluster) -> Fields {
         }
     }
     fields.add("cluster_known_nodes", cluster.nodes().len());
-    fields.add("cluster_size", cluster.routing.size());
-    fields.add("cluster_current_epoch", cluster.leaders.current_epoch().0);
+    fields.add("cluster_size", cluster.routing().size());
+    fields.add("cluster_current_epoch", cluster.leaders().current_epoch().0);
     fields.add("cluster_my_epoch", my_epoch.0);
     for (direction, counts) in [("sent", stats.sent), ("received", stats.received)] {
         for (kind, count) in MessageKind::ALL.into_iter().zip(counts) {
@@ -208,11 +208,11 @@ fn autopilot(core: &Core, cluster: &Cluster, fields: &mut Fields) {
     if status.activity != Activity::Off {
         fields.add(
             "cluster_id",
-            cluster.peers.cluster_id().map(|id| format!("{id:016x}")).unwrap_or_default(),
+            cluster.peers().cluster_id().map(|id| format!("{id:016x}")).unwrap_or_default(),
         );
         fields.add("cluster_autopilot_state", status.activity.to_string());
         fields.add("cluster_autopilot_reason", status.reason);
-        fields.add("cluster_autopilot_leaving", cluster.peers.is_leaving_cluster());
+        fields.add("cluster_autopilot_leaving", cluster.peers().is_leaving_cluster());
         fields.add("cluster_autopilot_lost_slots", status.lost_slots);
         fields.add("cluster_autopilot_warnings", status.warnings.len());
     }
@@ -240,7 +240,7 @@ fn slot_migrations(core: &Core, cluster: &Cluster, fields: &mut Fields) {
         "cluster_slot_migration_remaining_seconds",
         Decimal(remaining_ms.unwrap_or(0) as f64 / 1e3, 3),
     );
-    fields.add("cluster_slot_migration_unsettled", cluster.slot_states.unsettled_slots().len());
+    fields.add("cluster_slot_migration_unsettled", cluster.slot_states().unsettled_slots().len());
     fields.add("cluster_slot_migration_hidden_keys", core.keyspace.hidden_keys());
 }
 

@@ -103,7 +103,7 @@ fn decide(core: &Core, client: &Client, table: &Table, request: &Request) -> Res
             return Ok(Step::Fail(Error::ExecAbort));
         }
     }
-    let serves = |slot| core.cluster.as_ref().is_some_and(|it| it.routing.serves(slot));
+    let serves = |slot| core.cluster.as_ref().is_some_and(|it| it.routing().serves(slot));
     let watches_elsewhere = || client.watched_slot.is_some() && !client.watches_keys();
     Ok(match plan(core, client, table, request) {
         Ok(None) => Step::RunHere,

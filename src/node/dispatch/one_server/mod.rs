@@ -92,7 +92,7 @@ fn is_about_this_node(core: &Core, error: &Error) -> bool {
         Some("CLUSTERDOWN" | "LOADING" | "READONLY" | "MASTERDOWN") => true,
         // Without a lease, the replicas may have elected another primary.
         Some("NOREPLICAS") => {
-            core.cluster.as_ref().is_some_and(|it| !it.role.has_lease(clock::now_ms()))
+            core.cluster.as_ref().is_some_and(|it| !it.role().has_lease(clock::now_ms()))
         }
         _ => error.is_routing(),
     }

@@ -236,7 +236,7 @@ fn scan_count(args: Args<'_>) -> usize {
 fn nodes(core: &Core, asks_replicas: bool) -> Vec<Target> {
     let cluster = core.cluster.as_deref().expect("the standalone port needs a cluster");
     let ours = cluster.nodes().iter().filter(|(_, node)| !node.ignores_messages());
-    let asked = ours.filter(|&(index, _)| asks_replicas || cluster.routing.owns_slots(index));
+    let asked = ours.filter(|&(index, _)| asks_replicas || cluster.routing().owns_slots(index));
     asked.map(|(index, _)| Target::Node(index)).collect()
 }
 

@@ -162,7 +162,7 @@ pub fn check(
         Scope::Database(None) => return check_all_slots(cluster, client),
         Scope::Slot(slot) | Scope::Database(Some(slot)) => slot,
     };
-    if cluster.routing.serves(slot) {
+    if cluster.routing().serves(slot) {
         return Ok(());
     }
     // In a slot that moves key by key, the gate for slots looks for the named keys.
@@ -184,7 +184,7 @@ fn check_all_slots(cluster: &Cluster, client: &Client) -> Result<(), Error> {
     // A new owner has the keys of a slot before it may serve them.
     let serves_all = slots.owned_by(cluster.myself()) == Some(slots.stable());
     let is_closed = serves_all && slots.importing().len() == 0;
-    match cluster.routing.state() {
+    match cluster.routing().state() {
         State::Fail => Err(Error::ClusterDown),
         State::Ok if is_closed && expected == Some(wire::digest(slots.stable())) => Ok(()),
         State::Ok => Err(Error::Custom("CLUSTERDOWN A slot is moving between two nodes".into())),

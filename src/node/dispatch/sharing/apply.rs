@@ -46,7 +46,7 @@ fn log_override(item: &Item) {
 #[inline]
 pub fn poll(core: &mut Core, table: &Table) {
     crate::module::follow_shared_items(core);
-    if core.cluster.as_ref().is_some_and(|it| it.shared.is_due() || it.shared.has_unapplied()) {
+    if core.cluster.as_ref().is_some_and(|it| it.shared().is_due() || it.shared().has_unapplied()) {
         poll_now(core, table);
     }
 }
@@ -59,7 +59,7 @@ fn poll_now(core: &mut Core, table: &Table) {
     let is_next = |&(item, since_ms): &(&Item, u64)| {
         !libraries::differs(item, &core.scripts) || core.now.ms() >= since_ms + LIBRARY_MS
     };
-    let items = cluster.shared.unapplied().filter(is_next).map(|(item, _)| item.clone());
+    let items = cluster.shared().unapplied().filter(is_next).map(|(item, _)| item.clone());
     for item in items.collect::<Vec<_>>() {
         let outcome = match (item.subject(Kind::User), item.subject(Kind::Directive)) {
             _ if item.value == Value::Forgotten => Ok(()),
@@ -68,7 +68,7 @@ fn poll_now(core: &mut Core, table: &Table) {
             (None, None) => check_module_is_included(&item),
         };
         if let Some(cluster) = &mut core.cluster {
-            cluster.shared.note_applied(&item.name, outcome);
+            cluster.shared_mut().note_applied(&item.name, outcome);
         }
     }
 }

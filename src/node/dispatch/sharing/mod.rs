@@ -74,16 +74,17 @@ pub fn run_for_slot(
     }
     let (now_ms, unix_ms) = (clock::now_ms(), ctx.unix_ms());
     let cluster = cluster_of(ctx.core)?;
-    let change = cluster.shared.take_change(ctx.client.id.0);
+    let change = cluster.shared_mut().take_change(ctx.client.id.0);
     check_writer(cluster, slot)?;
-    let wait_ms = cluster.settings.node_timeout_ms.saturating_mul(2).saturating_add(PATIENCE_MS);
+    let wait_ms = cluster.settings().node_timeout_ms.saturating_mul(2).saturating_add(PATIENCE_MS);
     if let Some(change) = change.filter(|it| it.progress(cluster, now_ms) == Progress::MayWrite) {
         let mut reply = Reply { protocol: ctx.client.reply.protocol, ..Reply::default() };
         let values = plan(ctx, &mut reply)?;
-        let Cluster { shared, leaders, peers, .. } = cluster_of(ctx.core)?;
-        let least = Version { epoch: leaders.current_epoch().0, number: unix_ms };
-        let version = shared.write(values, least, now_ms).map_err(Error::err)?;
-        shared.spread(change, version, reply.output.iter().flatten().copied().collect(), peers);
+        let cluster = cluster_of(ctx.core)?;
+        let least = Version { epoch: cluster.leaders().current_epoch().0, number: unix_ms };
+        let version = cluster.shared_mut().write(values, least, now_ms).map_err(Error::err)?;
+        let reply = reply.output.iter().flatten().copied().collect();
+        cluster.spread_shared_change(change, version, reply);
     }
     ctx.block_on_shard(Awaited::Shared, Deadline::At(now_ms.saturating_add(wait_ms)));
     Ok(())
@@ -110,11 +111,11 @@ fn refusal(reason: impl std::fmt::Display) -> Error {
 }
 
 fn check_writer(cluster: &Cluster, slot: Slot) -> Result<(), Error> {
-    if cluster.shared.is_exposed() {
+    if cluster.shared().is_exposed() {
         Err(refusal(EXPOSED))
     } else if cluster.slots().owner(slot) != Some(cluster.myself()) {
         Err(refusal(format_args!("this node is not the primary of slot {}", slot.0)))
-    } else if let Some(id) = cluster.shared.outdated_node(cluster.nodes()) {
+    } else if let Some(id) = cluster.shared().outdated_node(cluster.nodes()) {
         Err(refusal(format_args!("node {id} runs a release without shared items")))
     } else {
         Ok(())
@@ -124,10 +125,10 @@ fn check_writer(cluster: &Cluster, slot: Slot) -> Result<(), Error> {
 /// How far the command of a waiting client is. Begins its first phase if no other change runs.
 pub(super) fn progress(core: &mut Core, id: ClientId) -> Progress {
     let Some(cluster) = core.cluster.as_deref_mut() else { return Progress::Ended };
-    match cluster.shared.change() {
+    match cluster.shared().change() {
         Some(change) if change.client == id.0 => return change.progress(cluster, clock::now_ms()),
         Some(_) => {}
-        None => cluster.shared.begin_change(id.0, core.rng.next_u64(), &mut cluster.peers),
+        None => cluster.begin_shared_change(id.0, core.rng.next_u64()),
     }
     Progress::Waits
 }
@@ -135,14 +136,14 @@ pub(super) fn progress(core: &mut Core, id: ClientId) -> Progress {
 /// Ends the wait of a client. Returns the encoded reply to its command.
 pub(super) fn finish(core: &mut Core, id: ClientId) -> Result<Vec<u8>, Error> {
     let cluster = cluster_of(core)?;
-    let change = cluster.shared.take_change(id.0);
+    let change = cluster.shared_mut().take_change(id.0);
     let change = change.ok_or_else(|| refusal("another change still waits for some nodes"))?;
     change.outcome(cluster).map_err(Error::err)
 }
 
 /// Ends the running change if its client has gone, or if a gate has stopped its command.
 pub(super) fn end_abandoned_change(core: &mut Core) {
-    let Some(Cluster { shared, .. }) = core.cluster.as_deref_mut() else { return };
+    let Some(shared) = core.cluster.as_deref_mut().map(Cluster::shared_mut) else { return };
     let Some(client) = shared.change().map(|change| change.client) else { return };
     let kept = core.clients.by_id(ClientId(client)).and_then(Client::kept_command);
     if kept.is_none_or(|kept| kept.awaited != Awaited::Shared) {

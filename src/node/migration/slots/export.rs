@@ -141,7 +141,7 @@ impl SlotMigrations {
             (is_running || !is_owner).then_some("The slots are moving or have moved elsewhere")
         });
         match refusal {
-            Some(reason) => env.cluster.peers.refuse_export(id, &target, reason),
+            Some(reason) => env.cluster.refuse_export(id, &target, reason),
             None => self.begin_export(id, target, slots, env),
         }
     }
@@ -304,7 +304,7 @@ impl Export {
                 env.tell(*client, &[b"FAILOVER-GRANTED", &give]);
                 *is_sent = true;
             }
-            return match env.cluster.slot_states.give_outcome(&facts.slots) {
+            return match env.cluster.slot_states().give_outcome(&facts.slots) {
                 GiveOutcome::Open => Flow::Continue(()),
                 GiveOutcome::Taken => Flow::Break(Outcome::Success),
                 GiveOutcome::Returned => fail("The target has not taken the slots"),
@@ -314,7 +314,7 @@ impl Export {
         match self {
             Export::Queued => {
                 facts.check(env)?;
-                if env.cluster.slot_states.has_in_shard(&facts.slots) {
+                if env.cluster.slot_states().has_in_shard(&facts.slots) {
                     *self = Export::Connecting(handshake::begin(facts, env)?);
                     return self.poll(facts, first_key, bandwidth, env);
                 }
@@ -342,10 +342,10 @@ impl Export {
     fn check_owner(&self, facts: &Facts, cluster: &Cluster) -> Flow {
         // If the slots were away for a moment, the target would lack their changes from that time.
         let is_served =
-            matches!(self, Export::Queued) || cluster.slot_states.has_in_shard(&facts.slots);
+            matches!(self, Export::Queued) || cluster.slot_states().has_in_shard(&facts.slots);
         if cluster.slots().owns(cluster.myself(), &facts.slots)
             && is_served
-            && !cluster.role.is_recovering()
+            && !cluster.role().is_recovering()
         {
             return Flow::Continue(());
         }
@@ -387,7 +387,7 @@ impl Export {
             Export::Queued | Export::Connecting(_) | Export::Connected(_) => {
                 let reason =
                     if let Outcome::Failed(reason) = outcome { reason } else { "Cancelled" };
-                env.cluster.peers.refuse_export(facts.id, &facts.target, reason);
+                env.cluster.refuse_export(facts.id, &facts.target, reason);
             }
         }
     }
@@ -440,7 +440,7 @@ impl Link {
             self.send_changes(facts, env);
         }
         if let Stage::WaitsToPause(offset) = self.stage
-            && env.cluster.role.is_committed(offset)
+            && env.cluster.role().is_committed(offset)
             && !env.holds.pause
         {
             self.pause_if_caught_up(facts, unsent_bytes, env);

@@ -17,7 +17,7 @@ pub(super) fn begin(facts: &Facts, env: &Env<'_>) -> Flow<Handshake> {
     let Some(target) = env.cluster.nodes().find(&facts.target) else {
         return fail("Unable to connect to target node: it is forgotten");
     };
-    let check = env.cluster.peers.identity_check(target, &env.cluster.settings);
+    let check = env.cluster.peers().identity_check(target, env.cluster.settings());
     let connection = connect(&env.cluster.nodes()[target].address, env);
     Flow::Continue(Handshake::begin(connection, check, env.config, establish(facts)))
 }

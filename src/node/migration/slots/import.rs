@@ -64,7 +64,7 @@ impl SlotMigrations {
         slots: SlotSet,
         env: &mut Env<'_>,
     ) {
-        env.cluster.peers.ask_for_export(id, source, slots.clone());
+        env.cluster.ask_for_export(id, source, slots.clone());
         let ends = [env.cluster.nodes()[source].id, env.cluster.me().id];
         self.add(Facts::new(id, slots, ends, env), State::Import(Import::Requested));
     }
@@ -156,9 +156,9 @@ impl SlotMigrations {
     /// Lists the imports of this replica's primary.
     pub fn follow_imports(&mut self, env: &Env<'_>) {
         let Some(primary) = env.cluster.me().replica_of else { return };
-        for import in env.cluster.slot_states.imports() {
+        for import in env.cluster.slot_states().imports() {
             let is_known = self.running().any(|job| job.facts.id == import.id);
-            if !is_known && !env.cluster.slot_states.has_in_shard(&import.slots) {
+            if !is_known && !env.cluster.slot_states().has_in_shard(&import.slots) {
                 let ends = [import.source, env.cluster.nodes()[primary].id];
                 let facts = Facts::new(import.id, import.slots.clone(), ends, env);
                 self.add(facts, State::Import(Import::OnPrimary));
@@ -194,7 +194,7 @@ impl Import {
             Import::Requested => true,
             Import::Open(link) => {
                 let is_given = matches!(link.stage, Stage::AwaitsGive(_) | Stage::Granted);
-                !is_given && !cluster.slot_states.has_in_shard(&facts.slots)
+                !is_given && !cluster.slot_states().has_in_shard(&facts.slots)
             }
             Import::OnPrimary => false,
         }
@@ -207,12 +207,12 @@ impl Import {
             facts.check(env)?;
             let (cluster, env) = env.cluster_and_env();
             if cluster.take_slots(facts.id, give.as_deref(), env)
-                && !cluster.slot_states.has_in_shard(&facts.slots)
+                && !cluster.slot_states().has_in_shard(&facts.slots)
             {
                 return fail("Slots are no longer owned by source node");
             }
         }
-        if env.cluster.slot_states.has_in_shard(&facts.slots) {
+        if env.cluster.slot_states().has_in_shard(&facts.slots) {
             facts.keys = facts.count_keys(env);
             return Flow::Break(Outcome::Success);
         }
@@ -245,10 +245,10 @@ fn open_import(facts: &Facts, env: &mut Env<'_>) -> Flow<bool> {
 
 fn poll_on_replica(facts: &Facts, cluster: &Cluster) -> Flow {
     let primary = cluster.me().replica_of.map(|primary| cluster.nodes()[primary].id);
-    if cluster.slot_states.imports().iter().any(|import| import.id == facts.id) {
+    if cluster.slot_states().imports().iter().any(|import| import.id == facts.id) {
         Flow::Continue(())
     } else if cluster.nodes().knows_no_gives(&facts.target)
-        && !cluster.slot_states.hidden_slots().intersects(&facts.slots)
+        && !cluster.slot_states().hidden_slots().intersects(&facts.slots)
     {
         // A primary of Valkey reports the success before its heartbeat claims the slots.
         Flow::Break(Outcome::Success)
@@ -310,7 +310,8 @@ impl Link {
         } else if !is_given && !source.is_some_and(|it| env.cluster.slots().owns(it, &facts.slots))
         {
             fail("Slots are no longer owned by source node")
-        } else if self.stage != Stage::Clearing && !env.cluster.slot_states.is_receiving(facts.id) {
+        } else if self.stage != Stage::Clearing && !env.cluster.slot_states().is_receiving(facts.id)
+        {
             fail("A failover occurred during slot import")
         } else {
             Flow::Continue(())

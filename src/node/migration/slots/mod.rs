@@ -306,7 +306,7 @@ impl SlotMigrations {
             };
             assert!(!self.running[..at].iter().any(overlaps), "a slot has one export");
         }
-        let states = &cluster.slot_states;
+        let states = cluster.slot_states();
         for open in states.imports().iter().filter(|open| states.is_receiving(open.id)) {
             let mut jobs = self.imports().filter(|(_, import)| matches!(import, Import::Open(_)));
             assert!(jobs.any(|(facts, _)| facts.id == open.id), "an open import has a job");
@@ -324,7 +324,7 @@ impl SlotMigrations {
 
 /// Checks whether this node may begin an atomic migration. The errors are those of Valkey.
 pub fn check_start(cluster: &Cluster) -> Result<(), &'static str> {
-    if cluster.settings.is_group() {
+    if cluster.settings().is_group() {
         Err("The slots of a failover group never move.")
     } else if cluster.me().is_replica() {
         Err("Slot migration can only be used on primary nodes.")
@@ -332,7 +332,7 @@ pub fn check_start(cluster: &Cluster) -> Result<(), &'static str> {
         Err("Slots are being manually imported")
     } else if cluster.slots().migrating().len() > 0 {
         Err("Slots are being manually migrated")
-    } else if !cluster.role.leads() {
+    } else if !cluster.role().leads() {
         Err("The shard is electing its primary. Try again later.")
     } else {
         Ok(())

@@ -44,10 +44,10 @@ impl SlotMigrations {
         if !may_write {
             return;
         }
-        let mut stale = env.cluster.slot_states.stale_slots();
+        let mut stale = env.cluster.slot_states().stale_slots();
         self.clearing_slots().for_each(|slots| stale.add(slots));
         // An import must not overwrite keys that may exist nowhere else.
-        stale.subtract(&env.cluster.slot_states.needed_slots());
+        stale.subtract(&env.cluster.slot_states().needed_slots());
         let slice_us = self.trim.share.next_slice_us(clock::monotonic_us());
         let slice = Slice::begin(slice_us.max(SLICE_US_MIN));
         while let Some((db, slot)) = next_table(&stale, position.0, env) {

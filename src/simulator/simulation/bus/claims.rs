@@ -43,7 +43,7 @@ fn nodes_end_with_different_epochs() {
     sim.until("all nodes agree on different epochs", 20_000, |sim| {
         let epochs: BTreeSet<_> = (0..8).map(|at| sim.node(at).me().config_epoch).collect();
         let agrees =
-            |at| sim.node(at).leaders.current_epoch() == sim.node(0).leaders.current_epoch();
+            |at| sim.node(at).leaders().current_epoch() == sim.node(0).leaders().current_epoch();
         epochs.len() == 8 && (0..8).all(agrees)
     });
     let greatest = (0..8).max_by_key(|&at| sim.id(at)).unwrap();
@@ -72,7 +72,7 @@ fn the_node_with_the_greater_epoch_owns_a_slot() {
     let packet = encode(&header, &ping(Vec::new(), Vec::new()));
     let actions = sim.actions_for(0, sim.inbound(0, 1), &packet);
     assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 1)));
-    assert_eq!(sim.node(0).leaders.current_epoch(), Epoch(51));
+    assert_eq!(sim.node(0).leaders().current_epoch(), Epoch(51));
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
     assert!(actions.contains(&Action::DropSlotChannels(slot)));
     assert!(!before.slots.contains(slot));
@@ -120,7 +120,7 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     };
     claim(&mut sim, 0, 1, gave_up);
     assert_eq!(sim.node(0).slots().owner(slot), Some(owner));
-    assert!(sim.node(0).slot_states.unclaimed_slots().contains(slot));
+    assert!(sim.node(0).slot_states().unclaimed_slots().contains(slot));
     // Node 0 does not send others the old owner: node 2 claims all slots of node 1 with an old
     // epoch, and gets no update about the slot.
     net::start_tap();
@@ -134,14 +134,14 @@ fn any_node_can_claim_a_slot_that_its_owner_gave_up() {
     assert!(!slots.contains(slot) && slots.contains(Slot(slot.0 + 1)));
     // An old epoch is enough to get an unclaimed slot.
     assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 2)));
-    assert!(!sim.node(0).slot_states.unclaimed_slots().contains(slot));
+    assert!(!sim.node(0).slot_states().unclaimed_slots().contains(slot));
     // The old owner also gets the slot back by claiming it again.
     claim(&mut sim, 0, 2, gave_up);
-    assert!(sim.node(0).slot_states.unclaimed_slots().contains(slot));
+    assert!(sim.node(0).slot_states().unclaimed_slots().contains(slot));
     claim(&mut sim, 0, 2, |header| {
         header.slots.insert(slot);
     });
-    assert!(!sim.node(0).slot_states.unclaimed_slots().contains(slot));
+    assert!(!sim.node(0).slot_states().unclaimed_slots().contains(slot));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn a_third_node_passes_a_new_owner_on() {
     });
     assert!(!sent(2, 0, MessageKind::Shard).is_empty());
     sim.until("node 1 releases the copy through node 2", 5000, |sim| {
-        sim.node(0).slot_states.kept_slots().is_empty()
+        sim.node(0).slot_states().kept_slots().is_empty()
     });
     sim.run(10);
     net::start_tap();
@@ -252,7 +252,7 @@ fn a_replica_takes_over_after_the_greatest_epoch_that_a_peer_may_name() {
         claim(&mut sim, 0, 1, |header| {
             (header.current_epoch, header.config_epoch) = (epoch, epoch)
         });
-        assert_eq!(sim.node(0).leaders.current_epoch(), greatest);
+        assert_eq!(sim.node(0).leaders().current_epoch(), greatest);
     }
     base::io::simulated::suspend(1, base::io::simulated::Suspended::All);
     sim.until("the replica takes over", 20_000, |sim| sim.view(0, 3).config_epoch > greatest);
@@ -271,7 +271,7 @@ fn an_epoch_is_accepted_only_together_with_its_slots() {
     claim(&mut sim, 0, 1, |claimed| *claimed = header);
     assert_eq!(sim.view(0, 1).config_epoch, Epoch(50));
     let owned = sim.node(0).slots().owned_by(sim.index(0, 1)).cloned().unwrap_or_default();
-    assert!(owned.iter().all(|slot| sim.node(0).slot_states.unclaimed_slots().contains(slot)));
+    assert!(owned.iter().all(|slot| sim.node(0).slot_states().unclaimed_slots().contains(slot)));
 }
 
 #[test]

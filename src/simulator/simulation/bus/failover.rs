@@ -38,7 +38,7 @@ fn is_paused(sim: &Fixture, at: usize) -> bool {
 }
 
 fn has_asked(sim: &Fixture, at: usize) -> bool {
-    sim.node(at).peers.stats.sent[MessageKind::AuthRequest as usize] > 0
+    sim.node(at).peers().stats.sent[MessageKind::AuthRequest as usize] > 0
 }
 
 /// Isolates node 1, and runs until node 3 has replaced it.
@@ -82,7 +82,7 @@ fn a_replica_takes_over_at_once_and_the_old_primary_follows_it() {
     sim.until("node 1 has failed", DETECTED_MS, |sim| sim.view(3, 1).has_failed());
     sim.run(200);
     assert!(sim.node(3).me().is_primary(), "the only replica does not wait");
-    assert_eq!((slots_of(&sim, 3), sim.node(3).routing.state()), (slots, State::Ok));
+    assert_eq!((slots_of(&sim, 3), sim.node(3).routing().state()), (slots, State::Ok));
     assert_eq!(sim.call(3, "INFO replication").field("role"), "master");
     net::repair_all();
     sim.until("node 0 knows the new roles", 4 * NODE_TIMEOUT_MS, |sim| {
@@ -140,11 +140,11 @@ fn the_replica_with_the_most_data_takes_over() {
 #[test]
 fn replicas_with_the_same_data_do_not_split_the_votes() {
     let mut sim = cluster(&[1, 1, 1]);
-    let epoch = sim.node(0).leaders.current_epoch();
+    let epoch = sim.node(0).leaders().current_epoch();
     sim.isolate(1);
     sim.run(DETECTED_MS);
     let primaries = (3..6).filter(|&at| sim.node(at).me().is_primary()).count();
-    assert_eq!((primaries, sim.node(0).leaders.current_epoch()), (1, epoch.next()));
+    assert_eq!((primaries, sim.node(0).leaders().current_epoch()), (1, epoch.next()));
 }
 
 /// The first replica fails right after it asks for votes.
@@ -168,12 +168,12 @@ fn replicas_that_waited_for_a_rival_take_turns() {
 #[test]
 fn primaries_that_fail_together_are_all_replaced() {
     let mut sim = Fixture::with_replicas(5, &[1, 2]);
-    let epoch = sim.node(0).leaders.current_epoch();
+    let epoch = sim.node(0).leaders().current_epoch();
     sim.isolate(1);
     sim.isolate(2);
     sim.run(DETECTED_MS);
     assert!(sim.node(5).me().is_primary() && sim.node(6).me().is_primary());
-    assert_eq!(sim.node(0).leaders.current_epoch(), epoch.next().next(), "one election for each");
+    assert_eq!(sim.node(0).leaders().current_epoch(), epoch.next().next(), "one election for each");
 }
 
 /// The votes arrive when the primary works again. They must not count at its next failure.
@@ -184,17 +184,17 @@ fn an_election_ends_when_the_primary_works_again() {
     fill_disk(2);
     sim.isolate(1);
     sim.until("the replica asks for votes", DETECTED_MS, |sim| has_asked(sim, 3));
-    let current_epoch = sim.node(3).leaders.current_epoch();
+    let current_epoch = sim.node(3).leaders().current_epoch();
     sim.view_mut(3, 1).flags.remove(NodeFlags::FAILING);
     for voter in [0, 2] {
         let (link, header) = (sim.inbound(3, voter), Header { current_epoch, ..sim.header(voter) });
         sim.inject_on(3, link, &header, &Body::AuthAck);
     }
     sim.view_mut(3, 1).flags.insert(NodeFlags::FAIL);
-    sim.with(3, |node, _| node.mark(Todo::FAILOVER));
+    sim.with(3, |node, _| node.request_work(Todo::FAILOVER));
     assert!(!is_primary(&sim, 3));
     assert_eq!(
-        sim.node(3).leaders.current_epoch(),
+        sim.node(3).leaders().current_epoch(),
         current_epoch.next(),
         "a new election has begun"
     );
@@ -339,7 +339,7 @@ fn an_old_importing_mark_does_not_stop_a_failover() {
     replace(&mut sim);
     sim.run(100);
     assert_eq!(sim.node(0).slots().owner(slot), Some(sim.index(0, 3)));
-    assert_eq!(sim.node(0).routing.state(), State::Ok);
+    assert_eq!(sim.node(0).routing().state(), State::Ok);
 }
 
 #[test]

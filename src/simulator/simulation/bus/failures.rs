@@ -8,7 +8,7 @@ use cluster::{Cluster, NodeFlags, NodeIndex, State};
 use super::{Fixture, NODE_TIMEOUT_MS, bus, ping, sent};
 
 fn failure_reports(node: &mut Cluster, about: NodeIndex, now_ms: u64) -> usize {
-    node.peers.count_failure_reports(about, now_ms, &node.settings)
+    node.count_failure_reports(about, now_ms)
 }
 
 #[test]
@@ -21,9 +21,9 @@ fn a_dead_node_is_declared_failed_by_the_majority() {
     sim.run(2 * NODE_TIMEOUT_MS);
     for at in [0, 1] {
         assert_eq!(sim.view(at, 2).flags & NodeFlags::FAILING, NodeFlags::FAIL);
-        assert_eq!(sim.node(at).routing.state(), State::Fail);
+        assert_eq!(sim.node(at).routing().state(), State::Fail);
         assert_eq!(
-            sim.node(at).routing.slots_fail(),
+            sim.node(at).routing().slots_fail(),
             sim.node(at).slots().count_of(sim.index(at, 2))
         );
     }
@@ -42,20 +42,20 @@ fn one_node_alone_sets_only_pfail() {
     assert_eq!(sim.view(0, 2).flags & NodeFlags::FAILING, NodeFlags::PFAIL);
 
     assert_eq!(
-        sim.node(0).routing.slots_pfail(),
+        sim.node(0).routing().slots_pfail(),
         sim.node(2).slots().count_of(sim.node(2).myself())
     );
     let (now_ms, index) = (sim.now_ms(0), sim.index(1, 2));
     assert_eq!(failure_reports(&mut sim.node_mut(1), index, now_ms), 1);
     // Two of three primaries are reached, every slot is covered.
-    assert_eq!(sim.node(0).routing.state(), State::Ok);
+    assert_eq!(sim.node(0).routing().state(), State::Ok);
     net::repair_all();
     sim.run(NODE_TIMEOUT_MS);
     assert_eq!(sim.view(0, 2).flags & NodeFlags::FAILING, NodeFlags::empty());
     sim.run(2 * NODE_TIMEOUT_MS);
     let now_ms = sim.now_ms(0);
     assert_eq!(failure_reports(&mut sim.node_mut(1), index, now_ms), 0);
-    assert_eq!(sim.node(0).routing.slots_ok(), 16384);
+    assert_eq!(sim.node(0).routing().slots_ok(), 16384);
 }
 
 #[test]
@@ -91,8 +91,8 @@ fn a_primary_that_returns_stays_failed_for_a_while() {
     assert!(sim.view(0, 2).has_failed(), "a replica may still take over");
     sim.run(3 * NODE_TIMEOUT_MS);
     for at in 0..3 {
-        assert_eq!(sim.node(at).routing.state(), State::Ok);
-        assert_eq!(sim.node(at).routing.slots_ok(), 16384);
+        assert_eq!(sim.node(at).routing().state(), State::Ok);
+        assert_eq!(sim.node(at).routing().slots_ok(), 16384);
     }
 }
 
@@ -101,13 +101,11 @@ fn a_node_without_slots_recovers_at_once() {
     let mut sim = Fixture::cluster(3);
     let idle = sim.add();
     sim.meet(0, idle);
-    sim.until("all nodes know it", 6000, |sim| {
-        (0..4).all(|at| sim.node(at).peers.nodes.len() == 4)
-    });
+    sim.until("all nodes know it", 6000, |sim| (0..4).all(|at| sim.node(at).nodes().len() == 4));
     sim.run(300);
     sim.isolate(idle);
     sim.until("it has failed", 5 * NODE_TIMEOUT_MS, |sim| sim.view(0, idle).has_failed());
-    assert_eq!(sim.node(0).routing.state(), State::Ok, "nodes without slots do not count");
+    assert_eq!(sim.node(0).routing().state(), State::Ok, "nodes without slots do not count");
     net::repair_all();
     sim.run(300);
     assert!(!sim.view(0, idle).is(NodeFlags::FAILING));
@@ -121,15 +119,15 @@ fn a_minority_stops_serving_and_waits_before_it_serves_again() {
     }
     sim.isolate(2);
     sim.run(3 * NODE_TIMEOUT_MS);
-    assert_eq!(sim.node(2).routing.state(), State::Fail);
-    assert_eq!(sim.node(0).routing.state(), State::Ok, "the slots of node 2 are not required");
+    assert_eq!(sim.node(2).routing().state(), State::Fail);
+    assert_eq!(sim.node(0).routing().state(), State::Ok, "the slots of node 2 are not required");
     assert_eq!(sim.view(2, 0).flags & NodeFlags::FAILING, NodeFlags::PFAIL);
     net::repair_all();
     sim.run(500);
     assert!(!sim.view(2, 0).is(NodeFlags::FAILING));
-    assert_eq!(sim.node(2).routing.state(), State::Fail);
+    assert_eq!(sim.node(2).routing().state(), State::Fail);
     sim.run(NODE_TIMEOUT_MS);
-    assert_eq!(sim.node(2).routing.state(), State::Ok);
+    assert_eq!(sim.node(2).routing().state(), State::Ok);
 }
 
 #[test]
@@ -137,15 +135,15 @@ fn a_node_that_was_just_started_waits_before_it_serves() {
     let mut sim = Fixture::new(1);
     sim.call(0, "CLUSTER ADDSLOTSRANGE 0 16383");
     sim.run(1900);
-    assert_eq!(sim.node(0).routing.state(), State::Fail);
-    assert_eq!(sim.node(0).routing.size(), 1);
+    assert_eq!(sim.node(0).routing().state(), State::Fail);
+    assert_eq!(sim.node(0).routing().size(), 1);
     sim.run(300);
-    assert_eq!(sim.node(0).routing.state(), State::Ok);
+    assert_eq!(sim.node(0).routing().state(), State::Ok);
     sim.call(0, "CLUSTER DELSLOTS 5");
-    assert_eq!(sim.node(0).routing.state(), State::Fail);
+    assert_eq!(sim.node(0).routing().state(), State::Fail);
     sim.call(0, "CONFIG SET cluster-require-full-coverage no");
     sim.run(100);
-    assert_eq!(sim.node(0).routing.state(), State::Ok);
+    assert_eq!(sim.node(0).routing().state(), State::Ok);
 }
 
 #[test]
@@ -183,7 +181,7 @@ fn a_silent_link_is_opened_again_once_per_timeout() {
     // The new link is connected, but node 1 does not answer.
     simulated::suspend(1, Suspended::All);
     sim.run(100);
-    assert!(sim.node(0).peers.links().get(after.unwrap()).unwrap().connected);
+    assert!(sim.node(0).peers().links().get(after.unwrap()).unwrap().connected);
     assert_eq!(sim.view(0, 1).ping_sent_ms, waiting_since, "the first ping is not forgotten");
 }
 

@@ -20,9 +20,9 @@ fn every_node_has_a_recent_pong() {
             assert!(age <= NODE_TIMEOUT_MS / 2 + 200, "{age}");
         }
         let node = sim.node(at);
-        assert_eq!(node.peers.stats.malformed, 0);
-        assert!(node.peers.stats.sent[MessageKind::Pong as usize] > 0);
-        assert!(node.peers.stats.received[MessageKind::Ping as usize] > 0);
+        assert_eq!(node.peers().stats.malformed, 0);
+        assert!(node.peers().stats.sent[MessageKind::Pong as usize] > 0);
+        assert!(node.peers().stats.received[MessageKind::Ping as usize] > 0);
     }
 }
 
@@ -101,19 +101,21 @@ fn links_with_a_full_send_buffer_are_closed() {
     let (link, inbound) = (sim.view(0, 1).link.unwrap(), sim.inbound(0, 1));
     let fill = |sim: &mut Fixture, link, queued_bytes, allocated_bytes| {
         sim.with(0, |node, env| {
-            node.peers.note_link_queue(link, queued_bytes, allocated_bytes);
+            node.note_link_queue(link, queued_bytes, allocated_bytes);
             node.cron(env);
         });
     };
     fill(&mut sim, link, 1000, 40_001);
     assert_eq!(sim.view(0, 1).link, Some(link), "no limit is set");
-    sim.node_mut(0).settings.link_send_buffer_bytes_max = 40_000;
+    let mut settings = sim.node_mut(0).settings().clone();
+    settings.link_send_buffer_bytes_max = 40_000;
+    sim.node_mut(0).configure(settings);
     fill(&mut sim, link, 1000, 40_001);
-    assert!(sim.node(0).peers.links().get(link).is_none());
+    assert!(sim.node(0).peers().links().get(link).is_none());
     assert!(sim.view(0, 1).link.is_some(), "the link is opened again at once");
     assert_eq!(sim.view(0, 1).inbound, Some(inbound));
-    assert_eq!(sim.node(0).peers.stats.link_buffer_limit_exceeded, 1);
+    assert_eq!(sim.node(0).peers().stats.link_buffer_limit_exceeded, 1);
     fill(&mut sim, inbound, 40_001, 40_001);
     assert_eq!(sim.view(0, 1).inbound, None);
-    assert_eq!(sim.node(0).peers.stats.link_buffer_limit_exceeded, 2);
+    assert_eq!(sim.node(0).peers().stats.link_buffer_limit_exceeded, 2);
 }

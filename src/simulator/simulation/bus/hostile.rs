@@ -16,7 +16,7 @@ fn a_wrong_signature_closes_the_link() {
     let mut packet = encode(&header, &ping(Vec::new(), Vec::new())).to_vec();
     packet[0] = b'X';
     assert!(sim.actions_for(0, link, &packet).contains(&Action::Close(link)));
-    assert_eq!(sim.node(0).peers.stats.malformed, 1);
+    assert_eq!(sim.node(0).peers().stats.malformed, 1);
     assert_eq!(sim.view(0, 1).inbound, None);
     // Packets of a closed link are ignored.
     packet[0] = b'R';
@@ -31,11 +31,11 @@ fn an_unknown_node_gets_answers_but_changes_nothing() {
     header.current_epoch = Epoch(1 << 40);
     header.config_epoch = Epoch(1 << 40);
     header.slots = slots(0..16384);
-    let epoch = sim.node(0).leaders.current_epoch();
+    let epoch = sim.node(0).leaders().current_epoch();
     for kind in [Heartbeat::Ping, Heartbeat::Pong, Heartbeat::Meet] {
         let body = Body::Heartbeat { kind, gossip: Vec::new(), extensions: Vec::new() };
         let link = sim.inject(0, &header, &body);
-        assert!(sim.node(0).peers.links().get(link).is_some_and(|link| link.node.is_none()));
+        assert!(sim.node(0).peers().links().get(link).is_some_and(|link| link.node.is_none()));
     }
     let update =
         Body::Update { node: sim.id(1), config_epoch: Epoch(99), slots: SlotSet::default() };
@@ -43,7 +43,7 @@ fn an_unknown_node_gets_answers_but_changes_nothing() {
     for body in others {
         sim.inject(0, &header, &body);
     }
-    assert_eq!(sim.node(0).leaders.current_epoch(), epoch);
+    assert_eq!(sim.node(0).leaders().current_epoch(), epoch);
     assert_eq!(sim.node(0).slots().count_of(sim.node(0).myself()), 8192);
     assert_ne!(sim.view(0, 1).config_epoch, Epoch(99));
 }
@@ -59,11 +59,11 @@ fn a_sender_with_this_nodes_id_changes_nothing() {
     header.flags = NodeFlags::REPLICA;
     for body in [ping(Vec::new(), Vec::new()), meet(), Body::Fail(sim.id(1)), Body::MfStart] {
         let link = sim.inject(0, &header, &body);
-        assert!(sim.node(0).peers.links().get(link).is_some_and(|link| link.node.is_none()));
+        assert!(sim.node(0).peers().links().get(link).is_some_and(|link| link.node.is_none()));
     }
     assert!(sim.node(0).me().is_primary());
     assert_eq!(sim.node(0).slots().count_of(sim.node(0).myself()), 8192);
-    assert_eq!(sim.node(0).peers.nodes.len(), 2);
+    assert_eq!(sim.node(0).nodes().len(), 2);
     assert!(!sim.view(0, 1).has_failed());
 }
 
@@ -75,9 +75,9 @@ fn a_link_accepts_packets_of_only_one_node() {
     header.slots.clear();
     sim.inject_on(0, link, &header, &ping(Vec::new(), Vec::new()));
     sim.inject_on(0, link, &header, &Body::Fail(sim.id(1)));
-    assert_ne!(sim.node(0).leaders.current_epoch(), Epoch(500));
+    assert_ne!(sim.node(0).leaders().current_epoch(), Epoch(500));
     assert!(!sim.view(0, 1).has_failed());
-    assert!(sim.node(0).slot_states.unclaimed_slots().is_empty());
+    assert!(sim.node(0).slot_states().unclaimed_slots().is_empty());
 }
 
 #[test]

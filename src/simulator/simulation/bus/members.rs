@@ -16,7 +16,7 @@ fn set_ip(at: usize, ip: &str) {
 fn two_nodes_meet() {
     let mut sim = Fixture::new(2);
     sim.meet(0, 1);
-    let has_met = |sim: &Fixture, at| sim.node(at).peers.nodes.len() == 2 && sim.is_linked(at);
+    let has_met = |sim: &Fixture, at| sim.node(at).nodes().len() == 2 && sim.is_linked(at);
     sim.until("both nodes have both links", NODE_TIMEOUT_MS, |sim| {
         has_met(sim, 0) && has_met(sim, 1)
     });
@@ -34,7 +34,7 @@ fn two_nodes_meet() {
 fn gossip_makes_all_nodes_know_each_other() {
     let mut sim = Fixture::new(6);
     (1..6).for_each(|at| sim.meet(at - 1, at));
-    let knows_all = |sim: &Fixture, at| sim.node(at).peers.nodes.len() == 6 && sim.is_linked(at);
+    let knows_all = |sim: &Fixture, at| sim.node(at).nodes().len() == 6 && sim.is_linked(at);
     sim.until("all nodes are linked", 10_000, |sim| (0..6).all(|at| knows_all(sim, at)));
     for at in 0..6 {
         for other in (0..6).filter(|&other| other != at) {
@@ -51,10 +51,10 @@ fn a_cluster_with_all_slots_serves() {
     }
     (1..3).for_each(|at| sim.meet(0, at));
     sim.until("all nodes serve", 6000, |sim| {
-        (0..3).all(|at| sim.node(at).routing.state() == State::Ok)
+        (0..3).all(|at| sim.node(at).routing().state() == State::Ok)
     });
     for at in 0..3 {
-        assert_eq!(sim.node(at).routing.size(), 3);
+        assert_eq!(sim.node(at).routing().size(), 3);
         assert_eq!(sim.node(at).slots().assigned(), 16384);
     }
 }
@@ -64,23 +64,22 @@ fn a_handshake_without_an_answer_ends() {
     let mut sim = Fixture::new(1);
     sim.call(0, "CLUSTER MEET 10.9.9.9 1");
     sim.run(NODE_TIMEOUT_MS - 10);
-    assert_eq!(sim.node(0).peers.nodes.len(), 2);
+    assert_eq!(sim.node(0).nodes().len(), 2);
     sim.run(200);
-    assert_eq!(sim.node(0).peers.nodes.len(), 1);
-    assert!(sim.node(0).peers.links().is_empty());
+    assert_eq!(sim.node(0).nodes().len(), 1);
+    assert!(sim.node(0).peers().links().is_empty());
 }
 
 #[test]
 fn meeting_a_known_node_or_itself_adds_no_node() {
     let mut sim = Fixture::cluster(2);
     for other in [1, 0] {
-        sim.with(0, |node, env| node.peers.start_handshake(&ip(other), PORT, BUS_PORT, env.now_ms))
-            .unwrap();
+        sim.with(0, |node, env| node.meet(&ip(other), PORT, BUS_PORT, env.now_ms)).unwrap();
     }
-    assert_eq!(sim.node(0).peers.nodes.len(), 4);
+    assert_eq!(sim.node(0).nodes().len(), 4);
     sim.run(500);
-    assert_eq!(sim.node(0).peers.nodes.len(), 2);
-    assert_eq!(sim.node(1).peers.nodes.len(), 2);
+    assert_eq!(sim.node(0).nodes().len(), 2);
+    assert_eq!(sim.node(1).nodes().len(), 2);
     assert!(sim.view(0, 1).link.is_some());
     assert!(sim.node(0).me().inbound.is_none());
 }
@@ -93,9 +92,9 @@ fn two_equal_meet_packets_add_one_node() {
         Body::Heartbeat { kind: Heartbeat::Meet, gossip: Vec::new(), extensions: Vec::new() };
     sim.inject(0, &header, &meet);
     sim.inject(0, &header, &meet);
-    assert_eq!(sim.node(0).peers.nodes.len(), 2);
+    assert_eq!(sim.node(0).nodes().len(), 2);
     let node = sim.node(0);
-    let added = node.peers.nodes.iter().find(|(_, node)| node.in_handshake());
+    let added = node.nodes().iter().find(|(_, node)| node.in_handshake());
     // The sender announces no address, so the address of the connection is used.
     assert_eq!(added.unwrap().1.address.ip, ip(OPERATOR));
 }
@@ -112,7 +111,7 @@ fn another_node_at_a_known_address_does_not_replace_the_old_node() {
     assert!(node.is(NodeFlags::NOADDR));
     assert_eq!((node.id, &*node.address.ip, node.address.port), (old.id, "", 0));
     assert!(node.link.is_none());
-    assert_eq!(sim.node(stranger).peers.nodes.len(), 1);
+    assert_eq!(sim.node(stranger).nodes().len(), 1);
     // The node's address stays unknown until it sends a ping.
     net::repair_all();
     set_ip(stranger, "10.9.9.2");
@@ -175,7 +174,7 @@ fn a_node_that_has_moved_learns_its_address_from_a_ping() {
     sim.view_mut(0, 0).address.ip = "10.9.9.9".into();
     let arrives = |sim: &mut Fixture, from, at: &str| {
         let link = sim.inbound(0, from);
-        sim.node_mut(0).peers.links_mut().get_mut(link).expect("open").local_ip = at.into();
+        sim.node_mut(0).peers_mut().links_mut().get_mut(link).expect("open").local_ip = at.into();
         let header = sim.header(from);
         sim.inject_on(0, link, &header, &ping(Vec::new(), Vec::new()));
         sim.node(0).me().address.ip.to_string()
@@ -266,19 +265,19 @@ fn gossip_of_unknown_nodes_adds_no_nodes() {
     for kind in [Heartbeat::Ping, Heartbeat::Pong, Heartbeat::Meet] {
         let body = Body::Heartbeat { kind, gossip: vec![entry.clone()], extensions: Vec::new() };
         sim.inject(0, &header, &body);
-        assert!(sim.node(0).peers.nodes.find(&entry.node).is_none(), "{kind:?}");
+        assert!(sim.node(0).nodes().find(&entry.node).is_none(), "{kind:?}");
     }
     // Gossip of a member adds a node, but only with an address.
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
     let nowhere = Gossip { flags: entry.flags | NodeFlags::NOADDR, ..entry.clone() };
     sim.inject_on(0, link, &header, &ping(vec![nowhere], Vec::new()));
-    assert!(sim.node(0).peers.nodes.find(&entry.node).is_none());
+    assert!(sim.node(0).nodes().find(&entry.node).is_none());
     let odd = NodeFlags::MYSELF | NodeFlags::HANDSHAKE | NodeFlags::MEET | NodeFlags::REPLICA;
     let entry = Gossip { flags: entry.flags | odd | NodeFlags::PRIMARY, ..entry };
     sim.inject_on(0, link, &header, &ping(vec![entry.clone()], Vec::new()));
-    let added = sim.node(0).peers.nodes.find(&entry.node).expect("added");
-    assert_eq!(sim.node(0).peers.nodes[added].flags, NodeFlags::PRIMARY);
-    assert!(sim.node(0).peers.nodes[added].link.is_none());
+    let added = sim.node(0).nodes().find(&entry.node).expect("added");
+    assert_eq!(sim.node(0).nodes()[added].flags, NodeFlags::PRIMARY);
+    assert!(sim.node(0).nodes()[added].link.is_none());
 }
 
 #[test]
@@ -287,5 +286,5 @@ fn a_new_link_of_a_node_replaces_the_old_one() {
     let (old, header) = (sim.inbound(0, 1), sim.header(1));
     let new = sim.inject(0, &header, &ping(Vec::new(), Vec::new()));
     assert_eq!(sim.view(0, 1).inbound, Some(new));
-    assert!(sim.node(0).peers.links().get(old).is_none());
+    assert!(sim.node(0).peers().links().get(old).is_none());
 }

@@ -70,7 +70,7 @@ impl Fixture {
         }
         sim.until("the cluster is ready", 2000, |sim| {
             let has_copy = |at| sim.core(at).copied().age_ms.is_some();
-            (0..count).all(|at| sim.is_linked(at) && sim.node(at).routing.state() == State::Ok)
+            (0..count).all(|at| sim.is_linked(at) && sim.node(at).routing().state() == State::Ok)
                 && (shards..count).all(has_copy)
         });
         sim.run(10);
@@ -174,24 +174,24 @@ impl Fixture {
 
     /// The index of node `other` in the table of node `at`.
     fn index(&self, at: HostId, other: HostId) -> NodeIndex {
-        self.node(at).peers.nodes.find(&self.id(other)).expect("a known node")
+        self.node(at).nodes().find(&self.id(other)).expect("a known node")
     }
 
     /// What node `at` knows about node `other`.
     fn view(&self, at: HostId, other: HostId) -> Node {
-        self.node(at).peers.nodes[self.index(at, other)].clone()
+        self.node(at).nodes()[self.index(at, other)].clone()
     }
 
     fn view_mut(&mut self, at: HostId, other: HostId) -> RefMut<'_, Node> {
         let index = self.index(at, other);
-        RefMut::map(self.node_mut(at), |node| &mut node.peers.nodes[index])
+        RefMut::map(self.node_mut(at), |node| &mut node.peers_mut().nodes[index])
     }
 
     /// Whether a node has both links with each node that it knows, and waits for no pong.
     fn is_linked(&self, at: HostId) -> bool {
         let cluster = self.node(at);
-        let is_open = |link| cluster.peers.links().get(link).is_some_and(|link| link.connected);
-        let mut others = cluster.peers.nodes.iter().filter(|&(index, _)| index != cluster.myself());
+        let is_open = |link| cluster.peers().links().get(link).is_some_and(|link| link.connected);
+        let mut others = cluster.nodes().iter().filter(|&(index, _)| index != cluster.myself());
         others.all(|(_, node)| {
             node.link.is_some_and(is_open) && node.inbound.is_some() && node.ping_sent_ms == 0
         })
@@ -200,7 +200,7 @@ impl Fixture {
     /// Whether a slot has keys that are not about to be removed.
     fn has_keys(&self, at: HostId, slot: Slot) -> bool {
         self.core(at).keyspace.count_in_slot(0, slot) > 0
-            && !self.node(at).slot_states.stale_slots().contains(slot)
+            && !self.node(at).slot_states().stale_slots().contains(slot)
     }
 
     /// The first slot that a primary owns.
@@ -222,13 +222,13 @@ impl Fixture {
 
     /// Connects the operator's host to the bus port of a node.
     fn connect(&mut self, at: HostId) -> LinkId {
-        let before = self.node(at).peers.links().iter().map(|(id, _)| id).max();
+        let before = self.node(at).peers().links().iter().map(|(id, _)| id).max();
         let to = (address(at).ip(), BUS_PORT).into();
         let connect = async move { base::io::net::net().connect(to, None) };
         self.streams.push(self.simulation.block_on(connect).unwrap());
         let accepted = || {
             let node = self.node(at);
-            let mut new = node.peers.links().iter().filter(|&(id, _)| Some(id) > before);
+            let mut new = node.peers().links().iter().filter(|&(id, _)| Some(id) > before);
             new.find(|(_, link)| link.peer_ip == ip(OPERATOR)).map(|(id, _)| id)
         };
         simulated::run_until(simulated::now() + ms(100), || accepted().is_some());

@@ -27,9 +27,7 @@ fn a_replica_is_in_its_primarys_shard() {
     let mut sim = Fixture::cluster(3);
     let replica = sim.add();
     sim.meet(1, replica);
-    sim.until("all nodes know it", 6000, |sim| {
-        (0..4).all(|at| sim.node(at).peers.nodes.len() == 4)
-    });
+    sim.until("all nodes know it", 6000, |sim| (0..4).all(|at| sim.node(at).nodes().len() == 4));
     sim.run(300);
     sim.call(replica, &format!("CLUSTER REPLICATE {}", sim.id(1)));
     sim.run(3000);
@@ -56,8 +54,8 @@ fn a_forgotten_node_is_forgotten_by_all_nodes_and_not_added_again() {
     sim.isolate(3);
     sim.run(3000);
     for at in 0..3 {
-        assert!(sim.node(at).peers.nodes.find(&gone).is_none(), "node {at}");
-        assert!(sim.node(at).peers.is_forbidden(&gone, sim.now_ms(0)));
+        assert!(sim.node(at).nodes().find(&gone).is_none(), "node {at}");
+        assert!(sim.node(at).peers().is_forbidden(&gone, sim.now_ms(0)));
         assert_eq!(sim.node(at).slots().assigned(), 16384 * 3 / 4);
     }
     // Gossip about the node does not add it again before the time is over.
@@ -70,7 +68,7 @@ fn a_forgotten_node_is_forgotten_by_all_nodes_and_not_added_again() {
         let (link, header) = (sim.inbound(0, 1), sim.header(1));
         let body = ping(vec![entry(sim)], Vec::new());
         sim.inject_on(0, link, &header, &body);
-        sim.node(0).peers.nodes.find(&gone).is_some()
+        sim.node(0).nodes().find(&gone).is_some()
     };
     assert!(!tell(&mut sim));
     sim.skip(0, 62_000);
@@ -85,6 +83,6 @@ fn a_node_never_forgets_itself_or_the_sender() {
     let extensions = ids.map(forgotten).to_vec();
     let (link, header) = (sim.inbound(0, 1), sim.header(1));
     sim.inject_on(0, link, &header, &ping(Vec::new(), extensions));
-    assert_eq!(sim.node(0).peers.nodes.len(), 2);
-    assert!(!ids.iter().any(|id| sim.node(0).peers.is_forbidden(id, sim.now_ms(0))));
+    assert_eq!(sim.node(0).nodes().len(), 2);
+    assert!(!ids.iter().any(|id| sim.node(0).peers().is_forbidden(id, sim.now_ms(0))));
 }

@@ -19,7 +19,7 @@ fn cluster() -> Fixture {
 /// Asks node 0 for its vote. Returns the number of votes it has sent.
 fn ask(sim: &mut Fixture, change: impl FnOnce(&mut Header)) -> usize {
     let (link, mut header) = (sim.inbound(0, 3), sim.header(3));
-    header.current_epoch = Epoch(sim.node(0).leaders.current_epoch().0 + 1);
+    header.current_epoch = Epoch(sim.node(0).leaders().current_epoch().0 + 1);
     change(&mut header);
     net::start_tap();
     sim.inject_on(0, link, &header, &Body::AuthRequest);
@@ -30,8 +30,8 @@ fn ask(sim: &mut Fixture, change: impl FnOnce(&mut Header)) -> usize {
 fn a_replica_of_a_failed_primary_gets_one_vote_per_epoch() {
     let mut sim = cluster();
     assert_eq!(ask(&mut sim, |_| {}), 1);
-    let epoch = sim.node(0).leaders.last_vote_epoch();
-    assert_eq!(epoch, sim.node(0).leaders.current_epoch());
+    let epoch = sim.node(0).leaders().last_vote_epoch();
+    assert_eq!(epoch, sim.node(0).leaders().current_epoch());
     assert_eq!(ask(&mut sim, |header| header.current_epoch = epoch), 0);
     // For a while it also gives no vote in the next epoch.
     assert_eq!(ask(&mut sim, |_| {}), 0);
@@ -52,7 +52,7 @@ fn votes_for_second_shard(earlier: u64, change: fn(&mut Fixture)) -> bool {
     let mut sim = Fixture::with_replicas(3, &[1, 2]);
     sim.view_mut(0, 1).flags |= NodeFlags::FAIL;
     sim.view_mut(0, 2).flags |= NodeFlags::FAIL;
-    let epoch = sim.node(0).leaders.current_epoch().0 + 2;
+    let epoch = sim.node(0).leaders().current_epoch().0 + 2;
     assert_eq!(ask(&mut sim, |header| header.current_epoch = Epoch(epoch)), 1);
     change(&mut sim);
     let (link, mut header) = (sim.inbound(0, 4), sim.header(4));
@@ -118,11 +118,11 @@ fn unknown_nodes_get_no_vote() {
     header.replica_of = Some(sim.id(1));
     header.flags = NodeFlags::REPLICA;
     header.current_epoch = Epoch(1000);
-    let before = sim.node(0).leaders.current_epoch();
+    let before = sim.node(0).leaders().current_epoch();
     sim.inject(0, &header, &Body::AuthRequest);
-    assert_eq!(sim.node(0).leaders.last_vote_epoch(), Epoch(0));
+    assert_eq!(sim.node(0).leaders().last_vote_epoch(), Epoch(0));
     assert_eq!(
-        sim.node(0).leaders.current_epoch(),
+        sim.node(0).leaders().current_epoch(),
         before,
         "the epochs of unknown nodes are ignored"
     );
@@ -133,11 +133,11 @@ fn a_vote_is_not_sent_before_it_is_on_disk() {
     let mut sim = cluster();
     fill_disk(0);
     assert_eq!(ask(&mut sim, |_| {}), 0);
-    let promised = sim.node(0).leaders.last_vote_epoch();
-    assert_eq!(promised, sim.node(0).leaders.current_epoch());
+    let promised = sim.node(0).leaders().last_vote_epoch();
+    assert_eq!(promised, sim.node(0).leaders().current_epoch());
     sim.skip(0, 2 * NODE_TIMEOUT_MS);
     assert_eq!(ask(&mut sim, |_| {}), 0, "no vote is promised until the file can be written");
-    assert_eq!(sim.node(0).leaders.last_vote_epoch(), promised);
+    assert_eq!(sim.node(0).leaders().last_vote_epoch(), promised);
     simulated::host(0, |host| host.disk.repair());
     sim.run(1500);
     assert_eq!(sent(0, 3, MessageKind::AuthAck).len(), 0, "the old vote is not sent later");
@@ -149,7 +149,7 @@ fn a_vote_is_not_sent_before_it_is_on_disk() {
 fn a_vote_waits_for_the_save_that_contains_it() {
     let mut sim = cluster();
     let (link, mut header) = (sim.inbound(0, 3), sim.header(3));
-    header.current_epoch = Epoch(sim.node(0).leaders.current_epoch().0 + 1);
+    header.current_epoch = Epoch(sim.node(0).leaders().current_epoch().0 + 1);
     let votes = |node: &mut Cluster| {
         let is_vote =
             |action: &Action| matches!(action, Action::Send { kind: MessageKind::AuthAck, .. });
@@ -157,7 +157,7 @@ fn a_vote_waits_for_the_save_that_contains_it() {
     };
     sim.with(0, |node, env| {
         // A save is in progress when the vote is decided.
-        node.store.request_save(Urgency::Write);
+        node.request_save(Urgency::Write);
         node.before_sleep(env);
         node.receive(link, &encode(&header, &Body::AuthRequest), env);
         node.before_sleep(env);

@@ -91,7 +91,7 @@ impl Operator {
         self.insist(node, "CONFIG SET min-replicas-to-ack 1").await;
         // A failover in between keeps N, so the next primary must be told, too.
         let acks = |node: &Node| {
-            Some(node.core.cluster.as_ref()?.role.shard().members().current.wanted.least)
+            Some(node.core.cluster.as_ref()?.role().shard().members().current.wanted.least)
         };
         let may_have_more =
             |&node: &HostId| self.nodes.look(node, acks).flatten().is_none_or(|it| it > 1);
@@ -226,11 +226,11 @@ impl Operator {
             passes == Some(true)
         };
         let is_outside = |it: &Cluster, reason: &str| {
-            it.peers.has_left_cluster() || it.is_new() && reason.contains("data of its own")
+            it.peers().has_left_cluster() || it.is_new() && reason.contains("data of its own")
         };
         while !leavers.is_empty() {
             for &node in &leavers {
-                if !is(node, is_outside) && !is(node, |it, _| it.peers.is_leaving_cluster()) {
+                if !is(node, is_outside) && !is(node, |it, _| it.peers().is_leaving_cluster()) {
                     _ = order(node, "CLUSTER LEAVE").await;
                 }
             }

@@ -31,10 +31,10 @@ fn founded(seed: u64, shards: usize, replicas: usize, more: &str) -> Scenario {
 fn wait_until_whole(scenario: &Scenario) {
     let is_linked = |cluster: &Cluster| {
         let is_open =
-            |link| cluster.peers.links().get(link).is_some_and(|link| link.takes_messages);
-        let mut others = cluster.peers.nodes.iter().filter(|(_, node)| !node.is(NodeFlags::MYSELF));
-        cluster.routing.state() == State::Ok
-            && cluster.peers.nodes.len() == scenario.count()
+            |link| cluster.peers().links().get(link).is_some_and(|link| link.takes_messages);
+        let mut others = cluster.nodes().iter().filter(|(_, node)| !node.is(NodeFlags::MYSELF));
+        cluster.routing().state() == State::Ok
+            && cluster.nodes().len() == scenario.count()
             && others.all(|(_, it)| it.link.is_some_and(is_open) && it.inbound.is_some_and(is_open))
     };
     let has_copy = |node| {
@@ -164,8 +164,7 @@ fn protected_mode_lets_only_peers_with_the_secret_use_the_bus() {
         [open, half_open].into_iter().for_each(|node| scenario.meet(plain, node));
         scenario.meet(member, half_open);
         scenario.run_for(3 * TIMEOUT);
-        let known =
-            [open, half_open, plain].map(|it| scenario.cluster(it, |it| it.peers.nodes.len()));
+        let known = [open, half_open, plain].map(|it| scenario.cluster(it, |it| it.nodes().len()));
         assert_eq!(known, [1, 2, 1]);
         assert!(has_logged(&scenario, open, "because protected mode"));
     });

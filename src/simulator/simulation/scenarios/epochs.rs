@@ -110,7 +110,7 @@ fn a_contested_slot_goes_to_one_of_its_owners() {
         scenario.cluster(0, |cluster| {
             for slot in claims.iter().cloned().flatten() {
                 let owner =
-                    cluster.slots().owner(Slot(slot)).map(|owner| cluster.peers.nodes[owner].id);
+                    cluster.slots().owner(Slot(slot)).map(|owner| cluster.nodes()[owner].id);
                 let owner = ids.iter().position(|&id| Some(id) == owner);
                 assert!(owner.is_some_and(|owner| claims[owner].contains(&slot)), "slot {slot}");
             }

@@ -165,7 +165,7 @@ fn a_successor_that_has_lost_writes_waits() {
         scenario.start(3);
         scenario.run_for(3 * TIMEOUT);
         assert!(
-            scenario.cluster(3, |it| it.role.is_recovering()),
+            scenario.cluster(3, |it| it.role().is_recovering()),
             "node 3 lacks writes and serves"
         );
         scenario.finish();

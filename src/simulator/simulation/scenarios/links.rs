@@ -141,8 +141,7 @@ fn a_bus_link_is_replaced_if_only_this_link_is_stuck() {
     let other = scenario.id(1);
     let ping_age = || {
         scenario.cluster(0, |cluster| {
-            let sent_ms =
-                cluster.peers.nodes[cluster.peers.nodes.find(&other).unwrap()].ping_sent_ms;
+            let sent_ms = cluster.nodes()[cluster.nodes().find(&other).unwrap()].ping_sent_ms;
             ms(if sent_ms == 0 { 0 } else { clock::now_ms() - sent_ms })
         })
     };

@@ -11,7 +11,7 @@ use crate::simulation::{first_slot, for_each_seed, ms};
 pub fn complete_meetings(scenario: &Scenario) {
     let knows = |node, other| {
         let id = scenario.id(other);
-        scenario.cluster(node, |cluster| cluster.peers.nodes.find(&id).is_some())
+        scenario.cluster(node, |cluster| cluster.nodes().find(&id).is_some())
     };
     let is_stranger = |&node: &HostId| !knows(0, node) || !knows(node, 0);
     let mut repeat_at = simulated::now() + 5 * TIMEOUT;

@@ -272,7 +272,7 @@ impl Scenario {
     /// Runs until the running nodes agree, and still agree after two node timeouts.
     #[track_caller]
     fn wait_for_agreement(&self) {
-        let timeout = ms(self.cluster(self.running()[0], |c| c.settings.node_timeout_ms));
+        let timeout = ms(self.cluster(self.running()[0], |c| c.settings().node_timeout_ms));
         let deadline = simulated::now() + PATIENCE + 4 * timeout;
         let lasts = |()| {
             self.run_for(2 * timeout);

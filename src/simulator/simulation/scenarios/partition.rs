@@ -25,8 +25,8 @@ fn only_the_majority_serves_and_marks_nodes_as_failed() {
         scenario.run_for(4 * TIMEOUT);
         let view = |node| {
             scenario.cluster(node, |cluster| {
-                let failed = cluster.peers.nodes.iter().filter(|(_, node)| node.has_failed());
-                (cluster.routing.state(), failed.map(|(_, node)| node.id).collect::<Vec<_>>())
+                let failed = cluster.nodes().iter().filter(|(_, node)| node.has_failed());
+                (cluster.routing().state(), failed.map(|(_, node)| node.id).collect::<Vec<_>>())
             })
         };
         for &node in &minority {

@@ -197,7 +197,7 @@ fn a_shard_goes_on_when_its_primary_is_gone_for_good() {
         scenario.wait_for_write();
         let forget = format!("CLUSTER FORGET {}", scenario.id(0));
         scenario.call(3, &forget);
-        assert!(scenario.cluster(3, |it| it.role.shard().saved().departed.is_empty()));
+        assert!(scenario.cluster(3, |it| it.role().shard().saved().departed.is_empty()));
         [0, 3].into_iter().for_each(|node| scenario.stop(node, Crash::Kill));
         scenario.restore_data_files(3, Default::default());
         scenario.start_and_load(3);
@@ -438,7 +438,7 @@ fn two_manual_failovers_in_one_shard_do_not_outbid_each_other() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 2, QUORUM);
         (0..3).for_each(|primary| scenario.wait_for_members(primary, 3));
-        let epoch = || scenario.cluster(1, |cluster| cluster.leaders.current_epoch().0);
+        let epoch = || scenario.cluster(1, |cluster| cluster.leaders().current_epoch().0);
         let before = epoch();
         net::set_conditions(Conditions { delay: ms(20), ..Conditions::default() });
         for replica in [3, 6] {
@@ -696,7 +696,7 @@ fn a_primary_without_a_lease_takes_no_new_epoch() {
             scenario.inside(node, |node| {
                 let cluster = node.core.cluster.as_mut().expect("a cluster node");
                 let me = cluster.myself();
-                cluster.peers.nodes[me].config_epoch = shared;
+                cluster.peers_mut().nodes[me].config_epoch = shared;
             });
         }
         scenario.run_for(2 * TIMEOUT);
@@ -718,8 +718,9 @@ fn a_shard_elects_although_only_its_primary_knows_that_its_last_slots_have_left(
         scenario.stop(0, Crash::Kill);
         scenario.start_and_load(0);
         scenario.repair_network();
-        assert_eq!([0, 3].map(|node| scenario.cluster(node, |it| it.routing.size())), [2, 3]);
-        scenario.run_until("the election", PATIENCE, || scenario.cluster(0, |it| it.role.leads()));
+        assert_eq!([0, 3].map(|node| scenario.cluster(node, |it| it.routing().size())), [2, 3]);
+        scenario
+            .run_until("the election", PATIENCE, || scenario.cluster(0, |it| it.role().leads()));
     });
 }
 

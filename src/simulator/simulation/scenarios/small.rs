@@ -16,7 +16,7 @@ impl Scenario {
     }
 
     fn state(&self, node: HostId) -> State {
-        self.cluster(node, |cluster| cluster.routing.state())
+        self.cluster(node, |cluster| cluster.routing().state())
     }
 }
 

@@ -69,7 +69,7 @@ fn two_clusters_never_merge() {
         simulated::host(other, |host| host.is_in_service = true);
         let torn = scenario.launch(&directives(2, 0, 0));
         scenario.run_for(3 * TIMEOUT);
-        let known = |node| scenario.cluster(node, |cluster| cluster.peers.nodes.len());
+        let known = |node| scenario.cluster(node, |cluster| cluster.nodes().len());
         assert_eq!(known(other) + known(0), 3 + usize::from(known(torn) > 1));
         assert!(scenario.has_logged("another cluster"));
     });
@@ -133,7 +133,7 @@ fn a_node_with_an_empty_volume_replaces_its_former_self() {
         }
         scenario.start(node);
         scenario.wait_until_settled(3);
-        assert!(scenario.cluster(0, |cluster| cluster.peers.nodes.find(&former).is_none()));
+        assert!(scenario.cluster(0, |cluster| cluster.nodes().find(&former).is_none()));
         assert!(scenario.shard_of(SLOT).contains(&node));
         assert_eq!(scenario.count_keys("key"), 100);
     });
@@ -447,7 +447,7 @@ fn a_spare_deletes_the_keys_of_its_former_shard_after_a_restart() {
         scenario.stop(leaver, Crash::Kill);
         scenario.restore_data_files(leaver, files);
         scenario.start(leaver);
-        let has_left = || scenario.cluster(leaver, |it| it.peers.has_left_cluster());
+        let has_left = || scenario.cluster(leaver, |it| it.peers().has_left_cluster());
         scenario.run_until("the leave", PATIENCE, has_left);
         assert_eq!(scenario.count_keys("{b}"), 9);
     });

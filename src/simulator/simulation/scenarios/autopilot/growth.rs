@@ -114,7 +114,7 @@ fn founders_serve_at_once_however_long_they_have_waited() {
         scenario.run_until("the founding", PATIENCE, || (0..3).all(has_founded));
         scenario.run_for(ms(200));
         for node in 0..3 {
-            assert_eq!(scenario.cluster(node, |it| it.routing.state()), State::Ok, "node {node}");
+            assert_eq!(scenario.cluster(node, |it| it.routing().state()), State::Ok, "node {node}");
         }
     });
 }

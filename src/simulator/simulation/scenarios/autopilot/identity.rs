@@ -53,7 +53,7 @@ impl Scenario {
     /// Whether a node has the address of another host in its table.
     fn names(&self, node: HostId, other: HostId) -> bool {
         let ip = address(other).ip().to_string();
-        self.cluster(node, |cluster| cluster.peers.nodes.iter().any(|(_, it)| *it.address.ip == ip))
+        self.cluster(node, |cluster| cluster.nodes().iter().any(|(_, it)| *it.address.ip == ip))
     }
 
     fn has_sent(&self, from: HostId, to: HostId, words: &str) -> bool {
@@ -232,14 +232,14 @@ fn a_node_that_has_left_joins_again_at_its_next_start() {
         scenario.order(3, "SAVE");
         scenario.order(3, "CLUSTER LEAVE");
         scenario.run_until("the end", PATIENCE, || {
-            scenario.cluster(3, |it| it.peers.has_left_cluster())
+            scenario.cluster(3, |it| it.peers().has_left_cluster())
         });
         scenario.run_for(3 * TIMEOUT);
         assert_eq!(scenario.members(), [0, 1, 2]);
         scenario.restart(3);
         scenario.wait_until_settled(1);
         assert_eq!(scenario.call(3, "DBSIZE").to_string(), "10");
-        let is_complete = || scenario.cluster(3, |it| it.role.shard().is_complete());
+        let is_complete = || scenario.cluster(3, |it| it.role().shard().is_complete());
         scenario.run_until("a complete member", PATIENCE, is_complete);
     });
 }

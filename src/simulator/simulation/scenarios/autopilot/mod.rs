@@ -69,7 +69,7 @@ impl Scenario {
     fn members(&self) -> Vec<HostId> {
         self.running()
             .into_iter()
-            .filter(|&it| !self.cluster(it, |it| it.peers.has_left_cluster()))
+            .filter(|&it| !self.cluster(it, |it| it.peers().has_left_cluster()))
             .collect()
     }
 
@@ -95,7 +95,7 @@ impl Scenario {
         let ids = self
             .running()
             .into_iter()
-            .filter_map(|node| self.cluster(node, |it| it.peers.cluster_id()));
+            .filter_map(|node| self.cluster(node, |it| it.peers().cluster_id()));
         assert!(ids.collect::<BTreeSet<_>>().len() <= 1, "two clusters\n{}", self.views());
     }
 
@@ -104,10 +104,10 @@ impl Scenario {
         let members = self.members();
         let is_fine = |cluster: &Cluster| {
             let is_complete =
-                cluster.peers.nodes.len() == members.len() && cluster.routing.size() == shards;
+                cluster.nodes().len() == members.len() && cluster.routing().size() == shards;
             is_complete
-                && cluster.routing.state() == State::Ok
-                && !cluster.peers.is_leaving_cluster()
+                && cluster.routing().state() == State::Ok
+                && !cluster.peers().is_leaving_cluster()
         };
         let has_copy = |node| {
             self.is_primary(node) || self.inside(node, |it| !it.core.replication.lacks_primary())

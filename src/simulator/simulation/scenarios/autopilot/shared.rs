@@ -226,7 +226,7 @@ fn a_change_builds_on_all_earlier_changes() {
         let writer = scenario.writer();
         scenario.inside(writer, |it| {
             it.core.acl.delete_user(b"app");
-            it.core.cluster.as_mut().unwrap().shared = Default::default();
+            *it.core.cluster.as_mut().unwrap().shared_mut() = Default::default();
         });
         (0..5).for_each(|client| scenario.begin_sharing(&format!("ACL SETUSER app ~key{client}")));
         scenario.wait_for_tasks();
@@ -276,7 +276,8 @@ fn a_shared_min_replicas_to_ack_rises_and_falls() {
         for acks in ["2", "1"] {
             scenario.share(&format!("CONFIG SET min-replicas-to-ack {acks}"));
             scenario.run_until("the new quorum", PATIENCE, || {
-                scenario.cluster(0, |it| it.role.shard().members().current.acks.to_string() == acks)
+                scenario
+                    .cluster(0, |it| it.role().shard().members().current.acks.to_string() == acks)
             });
         }
     });

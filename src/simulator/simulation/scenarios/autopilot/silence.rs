@@ -82,7 +82,7 @@ fn a_replica_gets_a_new_role_if_its_shard_has_ended_meanwhile() {
         scenario.run_until("the failover", PATIENCE, || scenario.is_primary(successor));
         scenario.run_for(TIMEOUT);
         scenario.order(primary, "CLUSTER LEAVE");
-        let has_left = || scenario.cluster(primary, |it| it.peers.has_left_cluster());
+        let has_left = || scenario.cluster(primary, |it| it.peers().has_left_cluster());
         scenario.run_until("the end of the shard", PATIENCE, has_left);
         scenario.wait_until_settled(1);
         scenario.start(absent);
@@ -144,14 +144,14 @@ fn a_node_that_has_missed_a_leave_does_not_undo_it() {
         scenario.order(leaver, "CLUSTER LEAVE");
         let is_due = || match replicas {
             0 => !scenario.cluster(leaver, Cluster::has_slots),
-            _ => scenario.cluster(absent, |it| !it.slot_states.kept_slots().is_empty()),
+            _ => scenario.cluster(absent, |it| !it.slot_states().kept_slots().is_empty()),
         };
         assert!(simulated::run_until(simulated::now() + PATIENCE, is_due));
         scenario.separate(&[absent]);
         scenario.run_for(10 * TIMEOUT);
         scenario.repair_network();
         scenario.wait_until_settled(shards - 1);
-        assert!(scenario.cluster(leaver, |it| it.peers.has_left_cluster()));
+        assert!(scenario.cluster(leaver, |it| it.peers().has_left_cluster()));
     });
 }
 
@@ -265,7 +265,7 @@ fn a_new_shard_that_is_cut_off_with_a_give_is_not_forgotten() {
         scenario.cut(&old, &new);
         scenario.run_for(10 * TIMEOUT);
         assert!(scenario.cluster(source, |it| it.moves().has_pending_moves()));
-        assert_eq!(scenario.cluster(source, |cluster| cluster.peers.nodes.len()), scenario.count());
+        assert_eq!(scenario.cluster(source, |cluster| cluster.nodes().len()), scenario.count());
         scenario.repair();
         old.iter().for_each(|&it| scenario.order(it, "DEBUG SLOTMIGRATION PREVENT-FAILOVER 0"));
         scenario.wait_until_settled(4);

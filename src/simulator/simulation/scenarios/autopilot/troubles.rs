@@ -115,7 +115,7 @@ fn figures_are_collected_only_on_request() {
     for_each_seed(0..1, |seed| {
         let scenario = Scenario::formed(seed, 3, 0, "");
         let sent =
-            || scenario.cluster(1, |it| it.peers.stats.sent[MessageKind::Autopilot as usize]);
+            || scenario.cluster(1, |it| it.peers().stats.sent[MessageKind::Autopilot as usize]);
         assert_eq!(sent(), 0);
         let has_key_in_both_lists = || {
             scenario.order(0, "SETRANGE {b}top 9999 x");

@@ -60,13 +60,7 @@ fn a_greater_epoch_wins_no_slot_for_the_former_primary_of_a_dissolved_shard() {
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(directives), 0);
         scenario.order(former, "CONFIG SET cluster-allow-replica-migration no");
         for _ in 0..5 {
-            scenario.inside(former, |node| {
-                node.core
-                    .cluster
-                    .as_mut()
-                    .unwrap()
-                    .with_role(|_, cx| cx.leaders.take_new_epoch(&mut cx.peers.nodes, cx.out))
-            });
+            scenario.inside(former, |node| node.core.cluster.as_mut().unwrap().take_new_epoch());
         }
         scenario.finish();
         assert_eq!(scenario.owner(slot_of(TAG)), Some(0));
@@ -101,8 +95,7 @@ fn a_replica_of_a_dissolved_shard_finds_the_owner_without_its_primary() {
         let former = scenario.dissolve_shard(scenario.add_shard_with_tag(""), 1);
         scenario.stop(former, Crash::Kill);
         scenario.repair_network();
-        let owner =
-            |it: &Cluster| it.slots().owner(slot_of(TAG)).map(|node| it.peers.nodes[node].id);
+        let owner = |it: &Cluster| it.slots().owner(slot_of(TAG)).map(|node| it.nodes()[node].id);
         scenario.run_for(4 * TIMEOUT);
         assert_eq!(scenario.cluster(former + 1, owner), Some(scenario.id(0)));
     });

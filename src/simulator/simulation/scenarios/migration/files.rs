@@ -16,7 +16,7 @@ fn imported_keys_stay_hidden_if_nodes_conf_has_missed_the_import() {
         simulated::host(node, |host| host.disk.write(NODES_CONF, &old));
         scenario.start_and_load(node);
         let is_hidden =
-            scenario.cluster(node, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)));
+            scenario.cluster(node, |it| it.slot_states().hidden_slots().contains(slot_of(TAG)));
         assert!(is_hidden || scenario.keys_of_tag(node) == 0);
         scenario.finish();
     });
@@ -140,7 +140,7 @@ fn an_old_entry_of_the_log_does_not_show_the_keys_of_a_slot_that_has_left() {
         scenario.order(0, "CLIENT KILL TYPE replica");
         scenario.order_migration();
         let hides =
-            || scenario.cluster(3, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)));
+            || scenario.cluster(3, |it| it.slot_states().hidden_slots().contains(slot_of(TAG)));
         scenario.run_until("the keys are hidden", PATIENCE, hides);
         scenario.inside(3, |node| {
             let cluster = node.core.cluster.as_mut().expect("a cluster node");

@@ -67,18 +67,18 @@ impl Scenario {
 
     /// Gives a node a greater epoch than all that another node knows.
     fn outbid(&self, node: HostId, other: HostId) {
-        let epoch = self.cluster(other, |it| it.leaders.current_epoch()).0 + 10;
+        let epoch = self.cluster(other, |it| it.leaders().current_epoch()).0 + 10;
         self.inside(node, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
             let me = cluster.myself();
-            cluster.peers.nodes[me].config_epoch.0 = epoch;
+            cluster.peers_mut().nodes[me].config_epoch.0 = epoch;
             cluster.broadcast_pong(env.now_ms);
         });
     }
 
     fn wait_for_give(&self, node: HostId) {
         self.run_until("the give", TIMEOUT, || {
-            self.cluster(node, |it| !it.slot_states.kept_slots().is_empty())
+            self.cluster(node, |it| !it.slot_states().kept_slots().is_empty())
         });
     }
 
@@ -111,7 +111,7 @@ impl Scenario {
     /// Whether a node would own the slot after a win.
     fn would_claim_tag(&self, node: HostId) -> bool {
         let slot = slot_of(TAG);
-        self.cluster(node, |it| it.slot_states.state(slot).service == Service::Served)
+        self.cluster(node, |it| it.slot_states().state(slot).service == Service::Served)
     }
 
     fn shard_of_tag(&self) -> Option<usize> {
@@ -397,7 +397,7 @@ fn a_new_replica_hides_the_copies_in_a_snapshot_that_comes_before_the_first_hear
         scenario.run_until("the snapshot", PATIENCE, || scenario.keys_of_tag(new) > 0);
         scenario.repair_network();
         let hides =
-            || scenario.cluster(new, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)));
+            || scenario.cluster(new, |it| it.slot_states().hidden_slots().contains(slot_of(TAG)));
         scenario.run_until("the keys are hidden", 3 * TIMEOUT, hides);
         assert_ne!(scenario.migration_field(1, "state"), "failed");
     });
@@ -416,8 +416,8 @@ fn a_give_that_is_not_committed_takes_no_slot_from_a_replica() {
         scenario.cut_port(0, 3, PORT);
         scenario.order_migration();
         scenario.run_for(2 * TIMEOUT);
-        assert!(scenario.cluster(0, |cluster| !cluster.slot_states.kept_slots().is_empty()));
-        assert!(scenario.cluster(3, |cluster| cluster.slot_states.hidden_slots().is_empty()));
+        assert!(scenario.cluster(0, |cluster| !cluster.slot_states().kept_slots().is_empty()));
+        assert!(scenario.cluster(3, |cluster| cluster.slot_states().hidden_slots().is_empty()));
         scenario.finish();
     });
 }
@@ -583,7 +583,7 @@ fn a_late_heartbeat_of_the_source_takes_no_slot_from_a_replica_of_the_target() {
         scenario.inside(4, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
             cluster.replace_entries(&entries, env.now_ms);
-            let link = cluster.peers.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
+            let link = cluster.link_accepted("10.0.0.1", "10.0.0.5", env.now_ms);
             cluster.receive(link, &heartbeat, env);
             assert!(cluster.router().is_in_shard(slot_of(TAG)));
         });
@@ -605,7 +605,7 @@ fn an_update_from_redis_takes_no_slot_from_the_members_of_the_target() {
         let update = encode(&header, &Body::Update { node, config_epoch, slots });
         scenario.inside(member, |node| {
             let (cluster, env) = node.core.cluster_and_env().expect("a cluster node");
-            let link = cluster.peers.link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
+            let link = cluster.link_accepted("10.0.0.3", "10.0.0.5", env.now_ms);
             cluster.receive(link, &update, env);
             assert!(cluster.router().is_in_shard(slot_of(TAG)));
         });
@@ -718,7 +718,7 @@ fn a_replica_that_returns_to_its_shard_learns_of_a_running_import_again() {
             scenario.order(4, &format!("CLUSTER REPLICATE {}", scenario.id(primary)));
         }
         scenario.run_until("the states of the slots", PATIENCE, || {
-            scenario.cluster(4, |it| it.slot_states.hidden_slots().contains(slot_of(TAG)))
+            scenario.cluster(4, |it| it.slot_states().hidden_slots().contains(slot_of(TAG)))
         });
     });
 }
@@ -816,7 +816,7 @@ fn a_restarted_replica_still_knows_the_import_of_its_primary() {
         scenario.run_for(TIMEOUT / 4);
         scenario.stop(4, Crash::Kill);
         scenario.start_and_load(4);
-        assert!(scenario.cluster(4, |it| it.slot_states.is_in_move(slot_of(TAG))));
+        assert!(scenario.cluster(4, |it| it.slot_states().is_in_move(slot_of(TAG))));
         scenario.release_give();
         scenario.finish();
     });

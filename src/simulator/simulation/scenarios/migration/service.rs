@@ -12,7 +12,7 @@ fn a_given_slot_is_taken_although_the_bus_between_both_ends_is_cut() {
         scenario.order(0, &format!("CLUSTER SETSLOT {slot} NODE {}", scenario.id(1)));
         scenario.run_until("the take", 3 * TIMEOUT, || scenario.would_claim_tag(1));
         scenario.run_until("the release", 3 * TIMEOUT, || {
-            scenario.cluster(0, |it| it.slot_states.kept_slots().is_empty())
+            scenario.cluster(0, |it| it.slot_states().kept_slots().is_empty())
         });
         scenario.finish();
     });

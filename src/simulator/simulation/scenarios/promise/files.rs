@@ -26,7 +26,7 @@ impl Scenario {
     }
 
     fn is_complete(&self, node: HostId) -> bool {
-        self.cluster(node, |it| it.role.shard().is_complete())
+        self.cluster(node, |it| it.role().shard().is_complete())
     }
 
     /// Node 2 misses a write. Node 0 dies, and node 1 ends. The callers make node 1 lose the write.

@@ -168,7 +168,7 @@ fn a_replica_that_returns_empty_does_not_count_its_old_log() {
         scenario.cut_port(6, 0, PORT);
         scenario.order(6, &format!("CLUSTER REPLICATE {}", scenario.id(0)));
         scenario.run_for(2 * TIMEOUT);
-        let position = scenario.cluster(6, |it| it.role.shard().position());
+        let position = scenario.cluster(6, |it| it.role().shard().position());
         assert_eq!(position.and_then(|it| it.term), None);
         scenario.stop(0, Crash::Kill);
         scenario.run_for(5 * TIMEOUT);
@@ -199,7 +199,7 @@ fn only_an_operator_lowers_the_replicas_to_ack() {
         // The replicas may have replaced the stalled primary.
         let primary = scenario.owner(slot_of("b")).expect("the shard has a primary");
         scenario.order(primary, "CONFIG SET min-replicas-to-ack 0");
-        let has_none = || !scenario.cluster(primary, |it| it.role.has_members());
+        let has_none = || !scenario.cluster(primary, |it| it.role().has_members());
         scenario.run_until("the end of the members", PATIENCE, has_none);
         scenario.finish();
     });
