@@ -73,3 +73,22 @@ install_peers() {
     export VALKEY_9=${VALKEY_9:-$cache/conda/valkey-9/bin/valkey-server}
     { "$REDIS_8" --version && "$VALKEY_9" --version; } >/dev/null || die "a peer does not run"
 }
+
+# Debian 12 has promtool only in the package of the server, so it is taken out of that package.
+export PATH=$PATH:$cache/tools/usr/bin
+
+install_promtool() (
+    command -v promtool >/dev/null && return 0
+    apt_get update
+    downloads=$(mktemp -d)
+    trap 'rm -rf "$downloads"' EXIT
+    mkdir -p "$cache/tools" && cd "$downloads" &&
+        { apt-get download promtool || apt-get download prometheus; } >/dev/null 2>&1 &&
+        dpkg-deb --fsys-tarfile prom*.deb | tar -x -C "$cache/tools" ./usr/bin/promtool
+)
+
+install_for_tcl_tests() {
+    apt_install tclsh=tcl redis-cli=redis-tools redis-server=redis-server openssl=openssl \
+        ip=iproute2 python3=python3 pip3=python3-pip npm=npm chromium=chromium
+    install_promtool || die "cannot install promtool"
+}

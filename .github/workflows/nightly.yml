@@ -9,6 +9,20 @@ permissions:
   contents: read
 
 jobs:
+  release-suite:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    # The tests need Debian's packages, and root for namespaces and mounts.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/setup
+      - run: .ci/nightly release-suite
+
   nightly:
     name: ${{ matrix.part }}
     runs-on: ubuntu-24.04
