@@ -64,7 +64,7 @@ fn on_foreign_claim(
 /// Processes an UPDATE: a known node names the slots and the config epoch of another node.
 pub fn on_update(cluster: &mut Cluster, about: NodeIndex, epoch: Epoch, slots: &SlotSet, env: Env) {
     if about == cluster.peers.nodes.myself() && cluster.me().is_replica() {
-        return log::info!("Discarding UPDATE message about mycluster.");
+        return log::info!("Discarding UPDATE message about myself.");
     } else if about == cluster.peers.nodes.myself() {
         // This node has announced the epoch, and has lost it with an unsaved nodes.conf.
         return cluster.peers.nodes.raise_config_epoch(about, epoch, &mut cluster.out);
