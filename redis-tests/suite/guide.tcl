@@ -94,7 +94,7 @@ test "guide: a group takes over from Redis with Sentinel while an application co
             2$old [dict get $sentinel port] $old [$server port]
     }
     lappend names {2700$n} {${sentinels[n]}} {700$n} {${ports[n]}}
-    lassign [guide_commands group] start failover copy refuse finish
+    lassign [guide_commands high-availability] start failover copy refuse finish
     set asked [dict get [lindex $sentinels 0] port]
     set counts {while sleep 0.02; do
         port=$(redis-cli -p $1 sentinel get-master-addr-by-name mymaster | tail -n 1)

@@ -32,7 +32,7 @@ test "guide: slots move there and back, in both grammars" ours {
         set keys [keys_of_tag hello 100]
         write_keys $keys
         set names [list 7000 [[node 0] port] 7001 [[node 1] port]]
-        lassign [lmap block [guide_commands migration] { string map $names $block }] there back watch
+        lassign [lmap block [guide_commands slot-migration] { string map $names $block }] there back watch
         assert_equal "OK\nsuccess" [exec timeout 30 bash -ec $there]
         assert_equal 100 [[node 1] DBSIZE]
         wait_for_cluster

@@ -51,7 +51,7 @@ oo::class create MovingGuide {
 
     method run {block} {
         set blocks {check file replica failover cluster failback file_back}
-        set commands [lindex [guide_commands moving] [lsearch $blocks $block]]
+        set commands [lindex [guide_commands migrating-from-redis] [lsearch $blocks $block]]
         set run {cd "$1" && set -e && eval "$2"}
         return [exec timeout 60 bash -c $run bash $dir [string map $names $commands] 2>@1]
     }

@@ -31,10 +31,10 @@
 //! | [`testing`] | tests, simulations and benchmarks |
 //! | [`changes`] | the releases, stable formats, how to upgrade |
 
-#[doc = include_str!("running.md")]
+#[doc = include_str!("installation.md")]
 pub mod running {}
 
-#[doc = include_str!("moving.md")]
+#[doc = include_str!("migrating-from-redis.md")]
 pub mod moving {}
 
 #[doc = include_str!("containers.md")]
@@ -61,7 +61,7 @@ pub mod backup {}
 #[doc = include_str!("replication.md")]
 pub mod replication {}
 
-#[doc = include_str!("group.md")]
+#[doc = include_str!("high-availability.md")]
 pub mod group {}
 
 #[doc = include_str!("cluster.md")]
@@ -70,22 +70,22 @@ pub mod cluster {}
 #[doc = include_str!("autopilot.md")]
 pub mod autopilot {}
 
-#[doc = include_str!("one-server.md")]
+#[doc = include_str!("proxy-mode.md")]
 pub mod one_server {}
 
-#[doc = include_str!("shards.md")]
+#[doc = include_str!("quorum-replication.md")]
 pub mod shards {}
 
-#[doc = include_str!("migration.md")]
+#[doc = include_str!("slot-migration.md")]
 pub mod migration {}
 
-#[doc = include_str!("shared.md")]
+#[doc = include_str!("cluster-wide-configuration.md")]
 pub mod shared {}
 
 #[doc = include_str!("security.md")]
 pub mod security {}
 
-#[doc = include_str!("scripts.md")]
+#[doc = include_str!("scripting.md")]
 pub mod scripts {}
 
 #[doc = include_str!("tls.md")]
@@ -94,7 +94,7 @@ pub mod tls {}
 #[doc = include_str!("monitoring.md")]
 pub mod monitoring {}
 
-#[doc = include_str!("logs.md")]
+#[doc = include_str!("logging.md")]
 pub mod logs {}
 
 #[doc = include_str!("embedding.md")]

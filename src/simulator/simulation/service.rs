@@ -72,7 +72,7 @@ fn shards(nodes: &Nodes) -> Vec<Shard> {
     nodes.deployed().into_iter().filter_map(shard).collect()
 }
 
-/// The nodes without which the cluster must go on (`guide/shards.md`, `guide/cluster.md`).
+/// The nodes without which the cluster must go on (`guide/quorum-replication.md`, `guide/cluster.md`).
 fn dispensable(nodes: &Nodes, plan: &Plan, shards: &[Shard]) -> Vec<HostId> {
     if shards.len() < 3 && shards.iter().any(|shard| shard.size < 3) {
         return Vec::new();
