@@ -93,55 +93,55 @@ const GEOSEARCH: &str = "geosearch geosearchstore";
 type Known = (&'static str, fn(&Case<'_>) -> bool);
 
 const KNOWN: &[Known] = &[
-    ("its errors have the words of Redis 8", |case| {
+    ("its error messages use the wording of Redis 8", |case| {
         (case.is_hash_of_valkey() || case.is(Peer::Valkey, "msetex")) && case.both_fail()
     }),
-    ("accept the arguments that Redis 8 accepts", |case| {
+    ("accept the same arguments as in Redis 8", |case| {
         let refuses_condition = case.we_say("unknown argument: NX") || case.we_say("argument: XX");
         case.is_hash_of_valkey()
             && case.ours.is_error() != case.theirs.is_error()
             && !(case.command.full_name == "hsetex" && refuses_condition)
     }),
-    ("have the keyspace events of Redis 8", |case| {
+    ("emit the same keyspace notifications as in Redis 8", |case| {
         case.is_hash_of_valkey() && case.aspect == Aspect::Events
     }),
-    ("XX together with GT or LT", |case| {
+    ("`XX` combined with `GT` or `LT`", |case| {
         case.is(Peer::Redis, FIELD_EXPIRY) && case.they_say("Multiple condition") && case.has("XX")
     }),
-    ("SET refuses NX or XX together with a comparison", |case| {
+    ("`SET` rejects `NX` or `XX` combined with a comparison", |case| {
         case.is(Peer::Redis, "set")
             && case.has(COMPARISONS)
             && case.has("NX XX")
             && case.we_say("syntax")
     }),
-    ("A comparison of SET may be repeated", |case| {
+    ("a comparison option of `SET` may be repeated", |case| {
         case.is(Peer::Valkey, "set") && case.count("IFEQ") > 1 && case.they_say("syntax")
     }),
     ("Redis 8 sends both the value and the error", |case| {
         case.is(Peer::Redis, "set") && case.has("GET") && case.we_say("16 hexadecimal")
     }),
-    ("SET with a time that has passed stores the key", |case| {
+    ("`SET` with an expiration time in the past stores the key", |case| {
         case.command.full_name == "set" && case.has("EXAT PXAT") && case.aspect == Aspect::Events
     }),
-    ("MSETEX reports the event `set` before `expire`", |case| {
+    ("`MSETEX` emits the `set` event before `expire`", |case| {
         case.is(Peer::Redis, "msetex")
             && case.has("EX PX EXAT PXAT")
             && case.aspect == Aspect::Events
     }),
-    ("Errors that Redis 7.2 has keep their words", |case| {
+    ("Errors that already exist in Redis 7.2 keep their wording", |case| {
         case.is(Peer::Valkey, GEOSEARCH)
             && case.both_fail()
             && (case.we_say("exactly one of BYRADIUS") || case.we_say("could not decode"))
     }),
-    ("The error of XREAD about an unbalanced list", |case| {
+    ("The `XREAD` error for an unbalanced list", |case| {
         case.is(Peer::Redis, "xread") && case.we_say("Unbalanced") && case.they_say("Unbalanced")
     }),
-    ("The cursor of a scan may be empty or negative", |case| {
+    ("a scan cursor may be empty or negative", |case| {
         case.command.full_name.ends_with("scan")
             && case.call.get(2).is_some_and(|cursor| matches!(cursor[..], [] | [b'-', ..]))
             && case.they_say("invalid cursor")
     }),
-    ("Redis 8 still finds the field until it has removed it", |case| {
+    ("Redis 8 still finds the field until it has been removed", |case| {
         let is_missing = |reply: &Reply| *reply == Reply::Int(-2);
         let agree = |(ours, theirs)| ours == theirs || is_missing(ours);
         case.is(Peer::Redis, FIELD_EXPIRY)
@@ -149,35 +149,35 @@ const KNOWN: &[Known] = &[
             && case.aspect == Aspect::Reply
             && case.ours.items().iter().zip(case.theirs.items()).all(agree)
     }),
-    ("Redis 8 ignores CLAIM for all streams after the first other ID", |case| {
+    ("Redis 8 ignores `CLAIM` for all streams after the first one", |case| {
         case.is(Peer::Redis, "xreadgroup") && case.has("CLAIM") && case.has_history_first()
     }),
-    ("Valkey misses members of a polygon that is about as wide as the world", |case| {
+    ("Valkey misses members if the polygon spans nearly all longitudes", |case| {
         case.is(Peer::Valkey, GEOSEARCH)
             && case.has("BYPOLYGON")
             && case.has("180 -180")
             && !case.ours.is_error()
             && !case.theirs.is_error()
     }),
-    ("the filter ID has the errors and the order of Redis 7.2", |case| {
+    ("the `ID` filter uses the error messages and the ordering of Redis 7.2", |case| {
         let is_about_id = case.we_say("client ID")
             || case.we_say("client-id should")
             || case.they_say("client-id should");
         case.is(Peer::Valkey, "client|list client|kill") && is_about_id
             || case.is(Peer::Valkey, "client|list") && case.has("ID") && case.have_same_items()
     }),
-    ("a second ID replaces the first one", |case| {
+    ("a second `ID` filter therefore replaces the first", |case| {
         case.is(Peer::Valkey, "client|kill") && case.count("ID") > 1
     }),
-    ("ID and NOT-ID need a value", |case| {
+    ("`ID` and `NOT-ID` require a value", |case| {
         case.is(Peer::Valkey, "client|list client|kill")
             && case.call.last().is_some_and(|word| word.to_ascii_uppercase().ends_with(b"ID"))
             && case.we_say("syntax")
     }),
-    ("One ID may have several values", |case| {
+    ("A single `ID` filter may list several IDs", |case| {
         case.is(Peer::Redis, "client|kill") && case.has("ID") && case.they_say("syntax")
     }),
-    ("If several ranges of TRIMSLOTS are wrong", |case| {
+    ("If several ranges passed to `TRIMSLOTS` are invalid", |case| {
         case.is(Peer::Redis, "trimslots") && case.call.len() > 5 && case.both_fail()
     }),
     ("names the command in lower case", |case| {
@@ -185,14 +185,14 @@ const KNOWN: &[Known] = &[
             && case.we_say("wrong number")
             && case.they_say("wrong number")
     }),
-    ("REDUCE uses all 64 bits", |case| {
+    ("`REDUCE` uses all 64 bits", |case| {
         case.is(Peer::Redis, "vadd") && case.has("4294967296") && case.we_say("invalid vector")
     }),
-    ("VLINKS shows other links", |case| case.both_answer("vlinks")),
-    ("VRANDMEMBER draws other elements", |case| {
+    ("`VLINKS` shows different links", |case| case.both_answer("vlinks")),
+    ("`VRANDMEMBER` picks different elements", |case| {
         case.both_answer("vrandmember") && shape(case.ours) == shape(case.theirs)
     }),
-    ("`max-level` and the two `uid` fields of VINFO", |case| {
+    ("`max-level` field and the two `uid` fields of `VINFO`", |case| {
         case.both_answer("vinfo") && stable_info(case.ours) == stable_info(case.theirs)
     }),
     ("Elements with equal scores are sorted by name", |case| {
@@ -200,13 +200,13 @@ const KNOWN: &[Known] = &[
             ["WITHSCORES", "WITHATTRIBS", "COUNT"].map(|it| case.has(it));
         case.both_answer("vsim") && rank_alike([case.ours, case.theirs], scores, attributes, is_cut)
     }),
-    ("The same FILTER-EF examines more elements", |case| {
+    ("The same `FILTER-EF` value examines more elements", |case| {
         let is_small = |pair: &[Vec<u8>]| pair[0] == b"FILTER-EF" && pair[1].len() == 1;
         case.both_answer("vsim")
             && case.call.windows(2).any(is_small)
             && leaves(case.ours).len() >= leaves(case.theirs).len()
     }),
-    ("A syntax error may quote another part of the filter", |case| {
+    ("A syntax error may quote a different part of the filter", |case| {
         case.we_say("in FILTER expression") && case.they_say("in FILTER expression")
     }),
     ("Filters accept `true`", |case| case.they_say("near: .n==true")),
