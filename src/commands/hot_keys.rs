@@ -29,7 +29,8 @@ pub fn hotkeys_start(ctx: &mut Context<'_>) -> Result<(), Error> {
         return Err(Error::err("hotkey tracking session already in progress"));
     }
     let options = parse_options(ctx.core, ctx.cursor(2))?;
-    ctx.core.stats.hot_keys = Some(Box::new(HotKeys::start(options, ctx.core.moment())));
+    ctx.core.stats.hot_keys =
+        Some(Box::new(HotKeys::start(options, ctx.core.stats.moment(ctx.core.now))));
     ctx.core.stats.renew_triggers();
     ctx.client.reply.ok();
     Ok(())
@@ -89,7 +90,7 @@ fn parse_metrics(words: &mut Cursor<'_>) -> Result<(bool, bool), Error> {
 }
 
 fn parse_slots(core: &Core, count: &[u8], words: &mut Cursor<'_>) -> Result<BTreeSet<u16>, Error> {
-    let Some(cluster) = core.cluster.as_ref().filter(|it| !it.settings.is_group()) else {
+    let Some(cluster) = core.cluster.as_ref().filter(|it| !it.settings().is_group()) else {
         return Err(Error::err("SLOTS parameter cannot be used in non-cluster mode"));
     };
     let count = parse_between("SLOTS count", count, SLOTS as u64)? as usize;
@@ -120,7 +121,7 @@ fn parse_between(what: &str, arg: &[u8], max: u64) -> Result<u64, Error> {
 
 /// HOTKEYS STOP. The reply is null if no recording runs.
 pub fn hotkeys_stop(ctx: &mut Context<'_>) -> Result<(), Error> {
-    let now = ctx.core.moment();
+    let now = ctx.core.stats.moment(ctx.core.now);
     match ctx.core.stats.hot_keys.as_mut().filter(|hot_keys| hot_keys.is_running()) {
         Some(hot_keys) => {
             hot_keys.stopped = Some(now);
@@ -165,7 +166,7 @@ pub fn hotkeys_get(ctx: &mut Context<'_>) -> Result<(), Error> {
 
 fn totals(hot_keys: &HotKeys, core: &Core) -> Vec<(&'static str, u64)> {
     let HotKeys { options, started, all, selected, sampled, .. } = hot_keys;
-    let end = hot_keys.stopped.unwrap_or(core.moment());
+    let end = hot_keys.stopped.unwrap_or(core.stats.moment(core.now));
     let has_slots = options.slots.is_some();
     let has_samples = has_slots && options.sample_ratio > 1;
     let (user_us, system_us) = (
@@ -200,7 +201,7 @@ fn selected_slots(reply: &mut Reply, core: &Core, options: &Options) {
         None => core
             .cluster
             .as_ref()
-            .is_none_or(|it| it.settings.is_group() || it.router().is_in_shard(*slot)),
+            .is_none_or(|it| it.settings().is_group() || it.router().is_in_shard(*slot)),
     };
     let mut slots = SlotSet::default();
     all_slots().filter(is_selected).for_each(|slot| _ = slots.insert(slot));

@@ -8,7 +8,7 @@ use node::clients::client::ClientFlags;
 use node::clients::client::{Awaited, Deadline};
 use node::core::ShutdownOptions;
 use node::core::Task;
-use node::core::info::Sections;
+use node::core::info::{self, Sections};
 use node::dispatch::declare::*;
 use node::dispatch::{Context, one_server, scripts};
 use node::module::flush_with_definitions;
@@ -68,13 +68,13 @@ pub(super) fn waits_for_take(ctx: &mut Context<'_>, only: Option<Slot>) -> Resul
     let Some(cluster) = cluster else { return Ok(false) };
     let has_keys =
         |&slot: &Slot| only.is_none_or(|it| it == slot) && ctx.core.keyspace.keys_in_slot(slot) > 0;
-    let Some(slot) = cluster.slot_states.given_slots().iter().find(has_keys) else {
+    let Some(slot) = cluster.slot_states().given_slots().iter().find(has_keys) else {
         return Ok(false);
     };
     if !ctx.may_block() {
         return Err(Error::err(AdminError::Unsettled(slot)));
     }
-    let awaited = Awaited::Settled(slot, cluster.slot_states.version());
+    let awaited = Awaited::Settled(slot, cluster.slot_states().version());
     ctx.block_on_shard(awaited, Deadline::At(ctx.now_ms() + WAIT_MS));
     Ok(true)
 }
@@ -100,11 +100,11 @@ pub fn info(ctx: &mut Context<'_>) -> Result<(), Error> {
     {
         one_server::forward_info(
             ctx,
-            ctx.core.info(sections - Sections::KEYSPACE, Some(ctx.client)),
+            info::text(ctx.core, sections - Sections::KEYSPACE, Some(ctx.client)),
         );
         return Ok(());
     }
-    let text = ctx.core.info(sections, Some(ctx.client));
+    let text = info::text(ctx.core, sections, Some(ctx.client));
     ctx.client.reply.verbatim("txt", text.as_bytes());
     Ok(())
 }
